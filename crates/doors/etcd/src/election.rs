@@ -8,7 +8,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 use z4_kv::Revision;
-use z4_service::PoolKind;
 use z4_types::Failure;
 
 use crate::concurrency::{Changes, WaitPosition, first, leave, line, only_pair, replace, wait_in_line};
@@ -137,7 +136,7 @@ async fn send_leaders(
         let header = store.headers().at(answer.revision);
         if let Some(pair) = only_pair(answer)?.filter(|pair| pair.modified != sent) {
             sent = pair.modified;
-            let _memory = store.session.take(PoolKind::StreamMemory, pair.key.len() + pair.value.len())?;
+            let _memory = store.memory.take(store.session.claim(), pair.key.len() + pair.value.len())?;
             slot.send(Ok(LeaderResponse { header, kv: Some(responses::pair(pair)) }));
             drop(responses.reserve().await);
         }

@@ -35,6 +35,7 @@ mod kv_maintenance;
 mod requests;
 mod snapshot;
 mod store;
+mod stream_memory;
 #[cfg(test)]
 mod tests;
 mod watch;

@@ -17,6 +17,7 @@
 
 mod bbolt;
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -25,8 +26,10 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use z4_kv::{KeyRange, KeyValuePair, KvResponse, LeaseId, RangeQuery, ReadRequest, ResponseBody, Revision};
-use z4_service::PoolKind;
+use z4_kv::{
+    KeyRange, KeyValuePair, KvResponse, LEASE_SECONDS_MIN, LeaseId, RangeQuery, ReadRequest, ResponseBody,
+    Revision,
+};
 use z4_types::Failure;
 
 use crate::store::{Store, unexpected};
@@ -64,17 +67,22 @@ async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> 
     store.call().audit_series("keys-exported", "", 1, || "read all keys for a snapshot".into()).await;
 
     // A page is in memory both as pairs and as a part of the file.
-    let mut memory = store.session.take(PoolKind::StreamMemory, 2 * PAGE_BYTES)?;
+    let _pages = store.memory.take(store.session.claim(), 2 * PAGE_BYTES)?;
     let revision = store.own().ask_here(&ReadRequest::Status).await?.revision;
     let leases = leases(store).await?;
-    memory.grow(size_of_val(&leases[..]))?;
+    let _leases = store.memory.take(store.session.claim(), size_of_val(&leases[..]))?;
 
     // The first time only to learn what the head says.
     let head = write(store, revision, &leases, None).await?;
     let Some(head) = head else { return Ok(()) };
-    let mut out =
-        Parts { parts, left: head.file_bytes(), hash: Sha256::new(), header: store.headers().at(revision) };
-    if out.send(head.encode()).await.is_break() {
+    let mut out = Parts {
+        store,
+        parts,
+        left: head.file_bytes(),
+        hash: Sha256::new(),
+        header: store.headers().at(revision),
+    };
+    if out.send(head.encode()).await?.is_break() {
         return Ok(());
     }
     let again = write(store, revision, &leases, Some(&mut out)).await?;
@@ -94,6 +102,7 @@ async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> 
 
 /// Sends the snapshot file to the client in parts.
 struct Parts<'a> {
+    store: &'a Store,
     parts: &'a mpsc::Sender<Part>,
     /// How many bytes of the file were not sent yet.
     left: u64,
@@ -103,7 +112,7 @@ struct Parts<'a> {
 
 impl Parts<'_> {
     /// Sends bytes in parts. Returns `Break` if the client has disconnected.
-    async fn send(&mut self, bytes: Vec<u8>) -> ControlFlow<()> {
+    async fn send(&mut self, bytes: Vec<u8>) -> Result<ControlFlow<()>, Failure> {
         self.hash.update(&bytes);
         let mut bytes = Bytes::from(bytes);
         while !bytes.is_empty() {
@@ -111,11 +120,11 @@ impl Parts<'_> {
             self.left -= blob.len() as u64;
             let (header, version) = (self.header, VERSION.to_owned());
             let part = pb::SnapshotResponse { header, remaining_bytes: self.left, blob, version };
-            if self.parts.send(Ok(part)).await.is_err() {
-                return ControlFlow::Break(());
+            if !self.store.memory.send(self.store.session.claim(), self.parts, Ok(part)).await? {
+                return Ok(ControlFlow::Break(()));
             }
         }
-        ControlFlow::Continue(())
+        Ok(ControlFlow::Continue(()))
     }
 }
 
@@ -138,6 +147,7 @@ async fn write(
     };
     let mut next = Some(ReadRequest::Part { range: range.clone(), after: None });
     let mut number = 0;
+    let mut leases = BTreeMap::from_iter(leases.iter().map(|lease| (LeaseId::from(lease.id), *lease)));
     while let Some(question) = next.take() {
         let KvResponse { body, .. } = store.ask_here(&question).await?;
         let ResponseBody::Range { pairs, more, .. } = body else { return Err(unexpected(&body)) };
@@ -145,23 +155,24 @@ async fn write(
             let after = Some(KeyValuePair { value: Bytes::new(), ..last.clone() });
             next = Some(ReadRequest::Part { range: range.clone(), after });
         }
-
-        // The leases are newer than the pairs. If one has ended in between, etcd would keep its keys forever.
-        let is_alive =
-            |lease: LeaseId| leases.binary_search_by_key(&lease, |stored| stored.id.into()).is_ok();
-        for pair in pairs.into_iter().filter(|pair| pair.lease == LeaseId(0) || is_alive(pair.lease)) {
+        for pair in pairs {
+            // The leases are newer than the pairs. If one has ended in between, etcd would keep its keys forever.
+            if pair.lease != LeaseId(0) {
+                let (id, ttl) = (pair.lease.into(), LEASE_SECONDS_MIN);
+                leases.entry(pair.lease).or_insert(pb::StoredLease { id, ttl, remaining_ttl: ttl });
+            }
             file.put(&stored(revision, number), &responses::pair(pair).encode_to_vec());
             number += 1;
         }
         let pages = file.take();
         if let Some(out) = &mut out
-            && out.send(pages).await.is_break()
+            && out.send(pages).await?.is_break()
         {
             return Ok(None);
         }
     }
     file.end_bucket("key");
-    for lease in leases {
+    for lease in leases.values() {
         file.put(&lease.id.to_be_bytes(), &lease.encode_to_vec());
     }
     file.end_bucket("lease");
@@ -175,7 +186,7 @@ async fn write(
     file.end_bucket("meta");
     let pages = file.take();
     if let Some(out) = out
-        && out.send(pages).await.is_break()
+        && out.send(pages).await?.is_break()
     {
         return Ok(None);
     }

@@ -11,6 +11,7 @@ use z4_service::{BuiltinCaller, CallContext, Deadline, Resource, Service, Sessio
 use z4_types::{Failure, RequestId};
 
 use crate::responses::Headers;
+use crate::stream_memory::StreamMemory;
 use crate::{failures, members};
 
 /// How long to wait before a query is repeated, if it could not be answered.
@@ -21,6 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct Store {
     door: ApiContext,
     pub(crate) session: Session,
+    pub(crate) memory: StreamMemory,
     /// When the request has to be answered. None for a stream or a lock: then each call has the default deadline.
     deadline: Option<Deadline>,
 }
@@ -28,12 +30,18 @@ pub(crate) struct Store {
 impl Store {
     /// Returns the access for a client that has not said who it is. [`Store::of`] gives that of a request.
     pub(crate) fn new(door: ApiContext) -> Self {
-        Self { session: door.service().session(BuiltinCaller::Anonymous), door, deadline: None }
+        let memory = StreamMemory::new(door.service());
+        Self { session: door.service().session(BuiltinCaller::Anonymous), memory, door, deadline: None }
     }
 
     /// Returns the access for whoever has sent `request`, without a deadline.
     pub(crate) fn of<R>(&self, request: &Request<R>) -> Self {
-        Self { door: self.door.clone(), session: self.door.session(request), deadline: None }
+        Self {
+            door: self.door.clone(),
+            session: self.door.session(request),
+            memory: self.memory.clone(),
+            deadline: None,
+        }
     }
 
     /// Returns the access for what the door needs to know itself.

@@ -13,6 +13,7 @@ use super::hosts::Cluster;
 use super::values::types;
 use crate::json::converter;
 use crate::pb;
+use crate::stream_memory::StreamMemory;
 
 /// Calls on one connection at the same time.
 const CALLS: usize = 1_000;
@@ -118,6 +119,27 @@ async fn p18_a_watcher_that_does_not_read_a_large_revision_gives_its_memory_back
         status = watcher.next().await.err();
     }
     assert_eq!(status.map(|status| status.code()), Some(Code::Unavailable));
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_unread_snapshots_leave_half_of_the_memory_for_streams_to_workers() {
+    let cluster = Cluster::start(1).await;
+    let client = Client::new(&cluster.members[0].address());
+    client.ask::<pb::PutResponse>("KV/Put", &put("key".into(), vec![0; 6 << 20])).await.expect("is set");
+
+    // With the host's pool nearly all to itself, the door must still stop at its half.
+    let session = cluster.members[0].session();
+    let memory = StreamMemory::new(session.service());
+    let permits = Vec::from_iter(std::iter::from_fn(|| memory.take(PoolClaim::NO_USER, 4 << 20).ok()));
+    let pool = session.service().pool(PoolKind::StreamMemory);
+    assert!(!permits.is_empty() && pool.used() <= pool.size() / 2, "{} of {}", pool.used(), pool.size());
+    drop(permits);
+
+    let _unread = client.listen("Maintenance/Snapshot", &pb::SnapshotRequest::default()).await;
+    until("the snapshot has its memory", async || pool.used() >= 4 << 20).await;
+    let others = pool.take(PoolClaim::NO_USER, pool.size() * 3 / 4).expect("has room");
+    until("it has let go of it", async || pool.used() < others.amount() + (4 << 20)).await;
     cluster.stop();
 }
 

@@ -27,8 +27,6 @@ use crate::{failures, pb, requests, responses};
 const HISTORY_CHANGES: u64 = 1_000;
 /// How long to wait before we try again if the history could not be read.
 const HISTORY_RETRY: Duration = Duration::from_millis(100);
-/// How long a client may leave a page of the history unread while the host is short of memory for streams.
-const STALL_MAX: Duration = Duration::from_secs(5);
 /// How long a new watcher waits until this host has caught up with the leader. It takes longer only if there is no
 /// leader, or this host is overloaded.
 const PRESENT_WAIT: Duration = Duration::from_secs(1);
@@ -278,14 +276,14 @@ impl Stream {
     async fn catch_up(&mut self) -> Result<(), End> {
         while let Some(question) = self.watchers.missing(HISTORY_CHANGES) {
             // Unlike live events, a page is this stream's own copy. Without room, it is dropped and read again later.
-            let bytes_max = self.page_bytes_max();
+            let bytes_max = self.store.memory.permit_bytes_max();
             let page = match self.history(&question).await? {
                 Some(ResponseBody::History(page)) => Some(page),
                 Some(body) => return Err(unexpected(&body).into()),
                 None => None,
             };
             let bytes = page.as_ref().map_or(bytes_max, |page| page_bytes(page).min(bytes_max));
-            let Ok(mut memory) = self.store.session.take(PoolKind::StreamMemory, bytes) else {
+            let Ok(mut memory) = self.store.memory.take(self.store.session.claim(), bytes) else {
                 drop(page);
                 self.wait_for_memory(bytes).await?;
                 continue;
@@ -294,7 +292,7 @@ impl Stream {
                 Some(page) => page,
                 None => Box::pin(self.large_revision(question, bytes_max)).await?,
             };
-            memory.shrink(bytes.saturating_sub(page_bytes(&page)));
+            memory.shrink_to(page_bytes(&page));
 
             let mut watchers = std::mem::take(&mut self.watchers);
             self.holds_page = true;
@@ -303,11 +301,6 @@ impl Stream {
             self.watchers = watchers;
         }
         Ok(())
-    }
-
-    /// Returns the most memory that a page may take. One that is larger than a user's share would wait forever.
-    fn page_bytes_max(&self) -> usize {
-        self.store.service().pool(PoolKind::StreamMemory).size() / 4
     }
 
     /// Reads the first revision of `question` in parts. If that fails, or it has more than `bytes_max`, the page says
@@ -355,7 +348,7 @@ impl Stream {
 
     async fn wait_for_memory(&self, bytes: usize) -> Result<(), End> {
         let service = self.store.service();
-        while !service.pool(PoolKind::StreamMemory).has_room(self.store.session.claim(), bytes) {
+        while !self.store.memory.has_room(self.store.session.claim(), bytes) {
             if self.responses.is_closed() {
                 return Err(End::Gone);
             }
@@ -423,22 +416,14 @@ impl Stream {
         Ok(())
     }
 
-    /// Waits until the connection takes a batch. A client may be as slow as it likes, unless its page keeps workers and
-    /// other watchers from getting memory.
+    /// Waits until the connection takes a batch. A client that holds no page may be as slow as it likes.
     async fn send_batch(&self, batch: Vec<pb::WatchResponse>) -> Result<(), End> {
-        loop {
-            if let Ok(slot) = timeout(STALL_MAX, self.responses.reserve()).await {
-                slot.map_err(|_| End::Gone)?.send(Ok(batch));
-                return Ok(());
-            }
-
-            let pool = self.store.service().pool(PoolKind::StreamMemory);
-            if self.holds_page && !pool.has_room(self.store.session.claim(), self.page_bytes_max()) {
-                let what = "the watch was not being read while the host was short of memory; restart it from the next \
-                    revision that you need";
-                return Err(failures::failure(ErrorKind::Unavailable, what).into());
-            }
-        }
+        let is_sent = if self.holds_page {
+            self.store.memory.send(self.store.session.claim(), &self.responses, Ok(batch)).await?
+        } else {
+            self.responses.send(Ok(batch)).await.is_ok()
+        };
+        if is_sent { Ok(()) } else { Err(End::Gone) }
     }
 
     /// Returns when to check for due progress reports, for the leader, and whether this host was removed.

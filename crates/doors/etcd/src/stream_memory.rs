@@ -1,0 +1,88 @@
+//! The memory for responses that clients have not read yet: pages of the history, snapshots and observed leaders.
+//!
+//! It comes from the pool `stream_bytes`, which task workers need too. A client decides how fast it reads, so all
+//! streams of this door together may take only half of that pool.
+//!
+//! # Invariants
+//! - However many clients read slowly or not at all, workers can still connect (P18).
+//! - While that half is short of room, no client keeps its memory for longer than [`STALL_MAX`] without reading.
+//! # Not here
+//! - Live events, which all streams share: `watch_hub.rs`.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use z4_host::{PoolClaim, ResourcePool};
+use z4_service::{PoolKind, PoolPermit, Service};
+use z4_types::{ErrorKind, Failure};
+
+use crate::failures;
+
+/// How long a client may take for one message. That is enough for the largest fragment at 100 kB/s.
+const STALL_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
+
+/// The host's pool, and this door's part of it. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct StreamMemory {
+    pools: [ResourcePool; 2],
+}
+
+/// Memory that is taken from both pools, until this is dropped.
+pub(crate) struct StreamPermit([PoolPermit; 2]);
+
+impl StreamMemory {
+    pub(crate) fn new(service: &Service) -> Self {
+        let host = service.pool(PoolKind::StreamMemory).clone();
+        let door = ResourcePool::new(PoolKind::StreamMemory, host.size() / 2);
+        Self { pools: [host, door] }
+    }
+
+    /// Returns the most that one stream may take. More than a user's share would wait forever.
+    pub(crate) fn permit_bytes_max(&self) -> usize {
+        self.pools[0].size() / 4
+    }
+
+    pub(crate) fn has_room(&self, claim: PoolClaim, bytes: usize) -> bool {
+        self.pools.iter().all(|pool| pool.has_room(claim, bytes))
+    }
+
+    /// Takes `bytes` at once.
+    ///
+    /// # Errors
+    /// `Overloaded` if there is no room.
+    pub(crate) fn take(&self, claim: PoolClaim, bytes: usize) -> Result<StreamPermit, Failure> {
+        let [host, door] = &self.pools;
+        Ok(StreamPermit([host.take(claim, bytes)?, door.take(claim, bytes)?]))
+    }
+
+    /// Sends a message of a stream that holds a permit. Returns false if the client has disconnected.
+    ///
+    /// # Errors
+    /// `Unavailable` if the client is not reading, and another stream may need its memory.
+    pub(crate) async fn send<T>(
+        &self,
+        claim: PoolClaim,
+        to: &mpsc::Sender<T>,
+        message: T,
+    ) -> Result<bool, Failure> {
+        loop {
+            if let Ok(slot) = timeout(STALL_MAX, to.reserve()).await {
+                return Ok(slot.map(|slot| slot.send(message)).is_ok());
+            }
+            if !self.has_room(claim, self.permit_bytes_max()) {
+                let what = "the stream was not being read while the host was short of memory; open it again";
+                return Err(failures::failure(ErrorKind::Unavailable, what));
+            }
+        }
+    }
+}
+
+impl StreamPermit {
+    /// Gives back all that exceeds `bytes`.
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
+        for permit in &mut self.0 {
+            permit.shrink(permit.amount().saturating_sub(bytes));
+        }
+    }
+}
