@@ -13,7 +13,7 @@ mod log_check;
 mod secured;
 
 pub use directories::erase;
-pub(crate) use directories::is_being_erased;
+pub(crate) use directories::{forget_instance, is_being_erased};
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -55,6 +55,8 @@ pub struct Config {
     pub assume_moved: bool,
     /// Why the directories may be a copy. [`Config::check_copy`] sets it; see [`crate::HostHandle::copy_hold`].
     pub copy_suspicion: Option<String>,
+    /// Whether the files were copied since the last start that was not on hold. [`Config::check_copy`] sets it.
+    pub has_copied_files: bool,
     /// Whether the log is a copy, which may lack entries that this host has confirmed. [`Config::check_copy`] sets it.
     pub has_copied_log: bool,
     /// Whether this is the first start of a fork. [`Config::check_copy`] sets it; see [`crate::HostHandle::is_muted`].
@@ -226,6 +228,7 @@ impl Config {
             assume_copied: false,
             assume_moved: false,
             copy_suspicion: None,
+            has_copied_files: false,
             has_copied_log: false,
             is_new_fork: false,
             data_dir: dir.join("data"),

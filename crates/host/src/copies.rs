@@ -86,6 +86,7 @@ impl Config {
 
             let Some(candidate) = on_disk(self, Candidate::read).await? else { return Ok(()) };
             let evidence = candidate.investigate(self, listener).await;
+            self.has_copied_files = candidate.files == FileHistory::Copied;
             self.has_copied_log = candidate.is_new_copy && evidence.has_peers;
             let verdict = evidence.verdict(&candidate.previous.address, self.assume_moved);
 
@@ -376,8 +377,8 @@ fn member_identity(config: &Config) -> Option<HostIdentity> {
     found.is_member().then_some(found)
 }
 
-/// Erases copied directories that belong to no cluster, and so have no data. The original may have joined a cluster
-/// since. With its instance id, the copy would get the original's replicas, and vote without their logs.
+/// Gives copied directories that belong to no cluster a new instance id. The original may have joined a cluster since.
+/// With its instance id, the copy would get the original's replicas, and vote without their logs.
 fn forget_copied_newcomer(config: &Config) -> Result<(), BootError> {
     let is_copied =
         StartRecord::read(config)?.is_some_and(|record| record.file_history(config) == FileHistory::Copied);
@@ -388,8 +389,7 @@ fn forget_copied_newcomer(config: &Config) -> Result<(), BootError> {
     if !is_copied || !is_newcomer(&config.data_dir) || !is_newcomer(&config.peer_dir) {
         return Ok(());
     }
-    let _locks = crate::boot::lock_dirs(config, &*config.disk)?;
-    crate::boot::erase(config)
+    crate::boot::forget_instance(config)
 }
 
 /// Returns the newest registry on disk, and the last log index of each shard.

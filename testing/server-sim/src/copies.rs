@@ -6,6 +6,7 @@
 //! # Not here
 //! - Block-level snapshots beside a running cluster: `faults.rs`.
 
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use tokio::time::sleep;
@@ -35,6 +36,7 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     copies_after_growing,
     rescue_of_new_copies,
     copy_from_before_growth,
+    damaged_log_after_growing,
     outdated_start_record
 ];
 
@@ -250,6 +252,26 @@ async fn copies_after_growing(run: &ScenarioContext) {
     let cluster = form_new(run, 1).await;
     grow(&cluster).await;
     restart_from_copies(&cluster).await;
+}
+
+/// The first host looks like an old copy, because its checkpoint knows no others. But it needs them to repair its log.
+async fn damaged_log_after_growing(run: &ScenarioContext) {
+    let cluster = form_new(run, 1).await;
+    let first = cluster.any_server();
+    grow(&cluster).await;
+    first.kill();
+
+    let disk = first.disk.borrow().clone();
+    disk.restart();
+    let is_segment =
+        |(path, _): &(PathBuf, u64)| path.extension().is_some_and(|extension| extension == "wal");
+    let (segment, _) = disk.files().into_iter().filter(is_segment).min().expect("it has a log");
+    let file = disk.open(&segment, OpenMode::Write).expect("opens");
+    file.write_all_at(&[b'X'; 4_096], 4_096).and_then(|()| file.sync_data()).expect("is written");
+    first.start();
+    cluster.wait_until_settled().await;
+    cluster.verify_replicas().await;
+    dissolve(&cluster);
 }
 
 /// Two hosts of a new cluster get new disks, and the third one is lost. No checkpoint knows its instance id.

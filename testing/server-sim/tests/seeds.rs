@@ -40,3 +40,9 @@ fn a_mistaken_fork_is_refused_after_the_members_have_moved() {
 fn a_lost_host_of_a_new_cluster_is_not_taken_for_a_rejoined_one() {
     assert_eq!(run_seed(2, &["rescue_of_new_copies"], None).failure, None);
 }
+
+/// With this seed, the damage hides the first host's growth from it.
+#[test]
+fn a_host_whose_checkpoint_knows_no_others_repairs_its_log_from_them() {
+    assert_eq!(run_seed(0, &["damaged_log_after_growing"], None).failure, None);
+}

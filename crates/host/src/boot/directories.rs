@@ -113,6 +113,12 @@ pub fn erase(config: &Config) -> Result<(), BootError> {
     finish_erasing(config, disk)
 }
 
+/// Makes the next start draw a new instance id. That start refuses directories whose log has been used.
+pub(crate) fn forget_instance(config: &Config) -> Result<(), BootError> {
+    let _locks = super::lock_dirs(config, &*config.disk)?;
+    remove_durably(&*config.disk, &config.data_dir, "HOST")
+}
+
 fn marker_text(identity: &HostIdentity) -> String {
     format!("instance = {:016x}\n", identity.instance)
 }

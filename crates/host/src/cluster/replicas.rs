@@ -129,7 +129,9 @@ impl Cluster {
 
     fn open(&self, shard: ShardId, record: ReplicaRecord, meta: Option<ShardMeta>) -> Result<Opened, Error> {
         let may_have_run = record.replica < self.first_fresh_replica.load(Relaxed);
-        let log = (ShardLog::default(), may_have_run.then(SalvagedShardLog::default));
+        // As with a copied log, only the other replicas can tell whether anything is missing.
+        let remains = may_have_run.then(|| SalvagedShardLog { has_end: true, ..SalvagedShardLog::default() });
+        let log = (ShardLog::default(), remains);
         let opened = self.opener.open(shard, record, &meta.unwrap_or_default(), log);
         Ok((shard, opened.map_err(storage)?.0))
     }

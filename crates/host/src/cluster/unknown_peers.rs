@@ -12,8 +12,9 @@
 //! Attackers can make up any number of hosts. So at most [`ASKED_MAX`] unknown hosts are asked at a time, and we
 //! remember only a single registry, until our own has caught up with it.
 //!
-//! A host that is its cluster's only member has the newest registry by definition. If an unknown host knows better, this
-//! host runs from an old copy of its files, and has elected itself. It then refuses all calls (ADR-0076).
+//! A host that is its cluster's only member has the newest registry by definition. If an unknown host knows better, it
+//! has joined another copy of this host, and must never connect. If our own files were copied, we refuse all calls too
+//! (ADR-0076).
 //!
 //! # Invariants
 //! - Messages from a host that no registry lists never reach a Raft group.
@@ -30,13 +31,14 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
-use z4_registry::Registry;
+use z4_registry::{HostRecord, Registry};
 use z4_transport::{HandshakeRefusal, HostIdentity, RefusalReason};
 use z4_types::{ClusterIncarnation, HostId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::START_EMPTY;
 use crate::peer_requests::{PeerRequest, PeerResponse, read_registry};
+use crate::registry_shard::SHARD;
 
 /// How many unknown hosts are asked for their registries at the same time.
 const ASKED_MAX: usize = 4;
@@ -235,15 +237,17 @@ impl Cluster {
         let Ok((_, PeerResponse::Registry(shown))) = answer else { return };
         let Ok(shown) = read_registry(&shown) else { return };
 
-        if self.registry().members().all(|member| member.id == self.config.host) {
+        // A host that doesn't lead may need this very peer, to elect a leader or to repair its log.
+        let is_alone = self.registry().members().all(|member| member.id == self.config.host);
+        if is_alone && self.leads(SHARD) {
             // After a restart, our copy of the registry can lag behind our own log.
             let Ok(newest) = self.router.read_newest_registry().await else { return };
-            let are_both_members =
-                [(&peer.host, peer.instance), (&self.config.host, self.identity().instance)]
-                    .iter()
-                    .all(|(host, instance)| shown.admit(host, *instance).is_ok());
-            if are_both_members && shown.cluster == newest.cluster && newest.host(&peer.host).is_none() {
-                return self.give_up_as_old_copy(&peer.host).await;
+            let is_known =
+                |host: &HostRecord| host.instance == peer.instance || host.is_former(peer.instance);
+            let has_both = shown.admit(&peer.host, peer.instance).is_ok()
+                && shown.admit(&self.config.host, self.identity().instance).is_ok();
+            if has_both && shown.cluster == newest.cluster && !newest.host(&peer.host).is_some_and(is_known) {
+                return self.note_divergence(&peer.host).await;
             }
         }
 
@@ -258,7 +262,19 @@ impl Cluster {
         }
     }
 
-    async fn give_up_as_old_copy(&self, later_member: &HostId) {
+    /// Reacts to a host that has joined another copy of this host.
+    async fn note_divergence(&self, later_member: &HostId) {
+        // These may be the original files, and a copy must not be able to stop them.
+        if !self.config.has_copied_files {
+            let warning = format!(
+                "host {later_member} has joined another copy of host {}, with different data. Stop the side that you \
+                 want to discard",
+                self.config.host
+            );
+            *self.unknown_peers.other_life.write() = Some((warning, self.clock.monotonic_ns()));
+            return;
+        }
+
         if self.router.removed.swap(true, Relaxed) {
             return;
         }
