@@ -26,7 +26,7 @@ pub struct DependentGraph {
     dependents: Edges,
     /// The same edges in the other direction.
     predecessors: Edges,
-    /// For each task in `released`, the tasks that it waits for.
+    /// For each task that runs in spite of a failure, the tasks that it waits for. It includes those of `first`.
     released_by: Edges,
     unasked: Vec<String>,
     request: ListFollowersRequest,
@@ -55,10 +55,8 @@ impl DependentGraph {
         for dependent in answer.followers {
             let id = dependent.id.clone();
             if dependent.runs_after_failure {
-                if !self.first.contains(&id) {
-                    self.released_by.entry(id.clone()).or_default().push(dependent.waits_for);
-                    self.released.insert(id);
-                }
+                self.released_by.entry(id.clone()).or_default().push(dependent.waits_for);
+                self.released.extend(Some(id).filter(|id| !self.first.contains(id)));
                 continue;
             }
 
@@ -96,10 +94,10 @@ impl DependentGraph {
         reachable(&self.predecessors, ids)
     }
 
-    /// Returns the tasks whose own removal would let the task `id` run.
-    #[must_use]
-    pub fn releasers_of(&self, id: &str) -> &[String] {
-        self.released_by.get(id).map_or(&[], Vec::as_slice)
+    /// Returns all tasks whose removal would let a dependent run that `must_not_run`.
+    pub fn releasers(&self, must_not_run: impl Fn(&str) -> bool) -> BTreeSet<String> {
+        let guarded = self.released_by.iter().filter(|(id, _)| must_not_run(id));
+        self.with_predecessors(guarded.flat_map(|(_, dependencies)| dependencies).cloned().collect())
     }
 }
 

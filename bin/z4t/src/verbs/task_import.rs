@@ -142,9 +142,12 @@ pub(super) async fn run(
 fn describe(file: &str, into: Option<&str>, preview: &mut Preview) -> Result<(), Failure> {
     let mut tasks = BTreeMap::<String, u64>::new();
     let mut setups = BTreeSet::new();
+    let mut uncertain = 0;
     let mut moves = BTreeMap::<String, u64>::new();
     for line in lines(file)? {
-        let Ok(head) = serde_json::from_str::<ImportHeader>(&line?) else { continue };
+        let line = line?;
+        uncertain += u64::from(line.starts_with(UNCERTAIN));
+        let Ok(head) = serde_json::from_str::<ImportHeader>(&line) else { continue };
         let queue = into.map_or(head.queue, str::to_owned);
         if let Some(destination) = head.sent_to {
             *moves.entry(destination).or_default() += 1;
@@ -154,7 +157,7 @@ fn describe(file: &str, into: Option<&str>, preview: &mut Preview) -> Result<(),
             None => *tasks.entry(queue).or_default() += 1,
         }
     }
-    if tasks.is_empty() && setups.is_empty() {
+    if tasks.is_empty() && setups.is_empty() && uncertain == 0 {
         return Err(Failure::Failed(NO_TASKS.to_owned()));
     }
 
@@ -165,6 +168,9 @@ fn describe(file: &str, into: Option<&str>, preview: &mut Preview) -> Result<(),
         let each = tasks.iter().map(|(queue, tasks)| format!("{} into {queue}", things(*tasks, "task")));
         preview.line("imports", some_of(each));
         preview.line("caution", "tasks that have run since the file was written will run again");
+    }
+    if uncertain > 0 {
+        preview.line("skips", format!("{} that may have reached another queue", things(uncertain, "task")));
     }
     for (destination, count) in moves {
         let tasks = things(count, "task");

@@ -285,6 +285,7 @@ test $(z4t task export dead | wc -l) = 1
 [[ $(z4t task import undo) == '3 tasks imported, 0 there already, 0 refused' ]]
 until test -z "$(z4t task export mail | grep '"dead"')"; do test $((++tries)) -lt 2000; done
 test $(z4t task export dead | wc -l) = 4
+[[ $(z4t task import undo) == '0 tasks imported, 3 there already, 0 refused' ]]
 "#;
     assert_eq!(Cluster::start(1).await.bash(PURGE, ""), Ok(()));
 }
@@ -334,8 +335,8 @@ async fn a_purge_releases_no_task_that_it_also_removes() {
 root=$(z4t task push etl extract --delay 1h)
 load=$(z4t task push etl load --after $root --delay 1h)
 z4t task push etl other --after $root --delay 1m --repeat $1 > /dev/null
-z4t task push etl cleanup --after $load --on-failure run
-z4t task push etl audit --after $load --on-failure run --delay 2h
+cleanup=$(z4t task push etl cleanup --after $load --on-failure run --delay 2h)
+z4t task push etl report --after $cleanup --on-failure run
 z4t queue purge etl --yes --save undo
 z4t task import undo
 test $(z4t task export etl | grep -c '"blocked"') = $(($1 + 3))

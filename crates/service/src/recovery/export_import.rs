@@ -142,9 +142,11 @@ impl RecoveryApi<'_> {
         let has_all_queues = call.session.allows(Verb::Configure, Resource::Queues("*"));
         let read = |line| {
             let mut line = serde_json::from_str::<ExportedTask>(line).map_err(|error| error.to_string())?;
-            // The hash is scoped again, or a forged line could use up the request id of another queue's producer.
-            let request =
-                line.request_hash.take().map(|hash| derived_request_id(&format!("follow-up {queue} {hash}")));
+            let request = line.request_hash.take().map(|hash| match u128::from_str_radix(&hash, 16) {
+                Ok(original) if has_all_queues && line.queue == queue.as_str() => RequestId(original),
+                // A forged line could use up the request id of another queue's producer.
+                _ => derived_request_id(&format!("follow-up {queue} {hash}")),
+            });
             let (task, past) = line.into_task(now)?;
             if !has_all_queues && past.id.counter() > now.0 * COUNTERS_PER_MS {
                 return Err(

@@ -169,8 +169,15 @@ impl Bucket {
         // a restore.
         let gives_way =
             |state: State| state.phase() == TaskState::Cancelled || state.history.recent_row.is_some();
-        if let Some(found) = found.filter(|found| !gives_way(found.state) || past.state.is_finished()) {
-            if self.is_another_task(store, id, &found.state, &task, past)? {
+        // A dead letter counts as cancelled once it has moved, and would move a second time.
+        let has_moved = self.version >= ClusterVersion::THIRD
+            && past.is_dead_letter
+            && found.is_some()
+            && self.has_moved(store, id)?;
+        if let Some(found) =
+            found.filter(|found| !gives_way(found.state) || past.state.is_finished() || has_moved)
+        {
+            if !has_moved && self.is_another_task(store, id, &found.state, &task, past)? {
                 return Ok(Err(CommandRefusal::IdTaken(id)));
             }
             return Ok(Ok(CreatedTask { id, existed: true }));
@@ -270,6 +277,15 @@ impl Bucket {
             self.join_batch(store, id, batch, is_back)?;
         }
         Ok(Ok(id.into()))
+    }
+
+    /// Returns whether a stored task has ended because it has arrived in another queue.
+    fn has_moved(&self, store: &dyn RowStore, id: TaskId) -> Result<bool, ReplicaFault> {
+        let body = store
+            .get(&key::body(id))?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
+        let task = RawTask::read(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?;
+        Ok(task.label(labels::MOVED_TO).is_some())
     }
 
     /// Returns whether the `stored` task only happens to have the id that an open task from another queue gets here.

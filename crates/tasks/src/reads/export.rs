@@ -334,6 +334,8 @@ impl ExportedTask {
         // A follow-up arrives only now, so it must not overtake those that had arrived before it was exported.
         let first_due = if id.queue() == TaskId::PENDING_QUEUE { deliver_at.max(now) } else { deliver_at };
         let at = ended_at.or(time("next_try", self.next_try)?).unwrap_or(first_due);
+        // A task can be sent back before its date.
+        let at = if self.sent_to.is_some() { at.max(deliver_at) } else { at };
         let short = |text: Option<String>, max| cut(&text.unwrap_or_default(), max).to_owned();
         let (last_error, progress) =
             (short(self.last_error, REASON_BYTES_MAX), short(self.progress, PROGRESS_BYTES_MAX));

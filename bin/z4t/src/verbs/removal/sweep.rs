@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use z4_client::Client;
+use z4_proto::removals::DependentGraph;
 use z4_proto::v1::{ExportTasksByIdRequest, PlanRemovalRequest, PlannedTask, RemoveTasksRequest};
 
 use super::{Plan, Removal, Tally, dependents, may_have_removed, warn_of_doubt};
@@ -20,8 +21,8 @@ use crate::failure::Failure;
 use crate::output::Progress;
 use crate::undo::{SavedLine, UndoFile};
 
-/// How often we go through the queue if tasks keep changing, as they do while a worker fails on them.
-const PASSES_MAX: usize = 5;
+/// How many passes may remove nothing before we give up. Tasks keep changing while a worker fails on them.
+const FRUITLESS_PASSES_MAX: usize = 5;
 /// A host exports no more tasks than this in one call.
 const EXPORT_TASKS: usize = 1_000;
 /// How long we wait for a dependent to be cancelled, and how often we look. It usually takes milliseconds.
@@ -54,13 +55,16 @@ impl<'a> Sweep<'a> {
 
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let mut progress = Progress::new(self.removal.done());
-        for _ in 0..PASSES_MAX {
+        let mut fruitless_passes = 0;
+        while fruitless_passes < FRUITLESS_PASSES_MAX {
+            let removed_before = self.tally.removed;
             let passed = self.pass(&mut progress).await;
             progress.clear();
             passed?;
             if !std::mem::take(&mut self.is_incomplete) {
                 break;
             }
+            fruitless_passes += usize::from(self.tally.removed == removed_before);
         }
 
         let Removal { queue, states, .. } = self.removal;
@@ -92,14 +96,8 @@ impl<'a> Sweep<'a> {
         // A task that has got a dependent since the preview stays, because the dependent would go with it.
         let dependents = dependents(self.client, tasks.iter().map(|task| task.id.clone())).await?;
         let is_new = |id: &&String| !self.plan.selects(id) && !self.plan.dependents.contains_key(*id);
-        let mut staying = Vec::from_iter(dependents.cancelled.keys().filter(is_new).cloned());
-
-        // A dependent that is to be removed later must not get to run meanwhile. Its dependencies wait for the next pass.
-        for id in dependents.released.iter().filter(|id| self.plan.selects(id)) {
-            staying.extend_from_slice(dependents.releasers_of(id));
-            self.is_incomplete = true;
-        }
-        let spared = dependents.with_predecessors(staying);
+        let spared =
+            dependents.with_predecessors(dependents.cancelled.keys().filter(is_new).cloned().collect());
         tasks.retain(|task| !spared.contains(&task.id));
 
         let mut ids = Vec::from_iter(tasks.iter().map(|task| task.id.clone()).chain(dependents.exportable()));
@@ -108,7 +106,8 @@ impl<'a> Sweep<'a> {
         let mut removed = Vec::new();
         let saved = self.save(&ids, &mut places).await;
         let was_saved = saved.is_ok();
-        let done = if was_saved { self.remove(&tasks, &mut removed).await } else { saved };
+        let done =
+            if was_saved { self.remove_in_layers(tasks, &dependents, &mut removed).await } else { saved };
 
         let gone = dependents.with_dependents(removed.clone());
         self.count(&gone, &removed.into_iter().collect());
@@ -143,6 +142,30 @@ impl<'a> Sweep<'a> {
                 ids.iter().cloned().zip(lines).filter(|(_, line)| !line.is_empty()).unzip();
             places.extend(found.into_iter().zip(file.append(&lines)?));
             ids = &ids[answered..];
+        }
+        Ok(())
+    }
+
+    /// Removes dependents before their dependencies. A task with `--on-failure run` would otherwise be released, and
+    /// could run or be saved without its dependencies. Tasks whose dependent is still there wait for the next pass.
+    async fn remove_in_layers(
+        &mut self,
+        mut tasks: Vec<PlannedTask>,
+        dependents: &DependentGraph,
+        removed: &mut Vec<String>,
+    ) -> Result<(), Failure> {
+        let mut gone = BTreeSet::new();
+        while !tasks.is_empty() {
+            let needed = dependents.releasers(|id| self.plan.selects(id) && !gone.contains(id));
+            let layer = Vec::from_iter(tasks.extract_if(.., |task| !needed.contains(&task.id)));
+            if layer.is_empty() {
+                self.is_incomplete = true;
+                break;
+            }
+
+            let known = removed.len();
+            self.remove(&layer, removed).await?;
+            gone.extend(removed[known..].iter().cloned());
         }
         Ok(())
     }
