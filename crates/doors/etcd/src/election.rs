@@ -138,7 +138,7 @@ async fn send_leaders(
             sent = pair.modified;
             let _memory = store.memory.take(store.session.claim(), pair.key.len() + pair.value.len())?;
             slot.send(Ok(LeaderResponse { header, kv: Some(responses::pair(pair)) }));
-            drop(responses.reserve().await);
+            drop(store.memory.reserve(store.session.claim(), responses).await?);
         }
         changes.next().await?;
     }

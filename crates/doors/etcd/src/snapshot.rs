@@ -120,9 +120,10 @@ impl Parts<'_> {
             self.left -= blob.len() as u64;
             let (header, version) = (self.header, VERSION.to_owned());
             let part = pb::SnapshotResponse { header, remaining_bytes: self.left, blob, version };
-            if !self.store.memory.send(self.store.session.claim(), self.parts, Ok(part)).await? {
+            let Some(slot) = self.store.memory.reserve(self.store.session.claim(), self.parts).await? else {
                 return Ok(ControlFlow::Break(()));
-            }
+            };
+            slot.send(Ok(part));
         }
         Ok(ControlFlow::Continue(()))
     }

@@ -56,19 +56,18 @@ impl StreamMemory {
         Ok(StreamPermit([host.take(claim, bytes)?, door.take(claim, bytes)?]))
     }
 
-    /// Sends a message of a stream that holds a permit. Returns false if the client has disconnected.
+    /// Waits for room in the channel of a stream that holds a permit. Returns None if the client has disconnected.
     ///
     /// # Errors
     /// `Unavailable` if the client is not reading, and another stream may need its memory.
-    pub(crate) async fn send<T>(
+    pub(crate) async fn reserve<'c, T>(
         &self,
         claim: PoolClaim,
-        to: &mpsc::Sender<T>,
-        message: T,
-    ) -> Result<bool, Failure> {
+        channel: &'c mpsc::Sender<T>,
+    ) -> Result<Option<mpsc::Permit<'c, T>>, Failure> {
         loop {
-            if let Ok(slot) = timeout(STALL_MAX, to.reserve()).await {
-                return Ok(slot.map(|slot| slot.send(message)).is_ok());
+            if let Ok(slot) = timeout(STALL_MAX, channel.reserve()).await {
+                return Ok(slot.ok());
             }
             if !self.has_room(claim, self.permit_bytes_max()) {
                 let what = "the stream was not being read while the host was short of memory; open it again";

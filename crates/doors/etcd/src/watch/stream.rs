@@ -418,12 +418,13 @@ impl Stream {
 
     /// Waits until the connection takes a batch. A client that holds no page may be as slow as it likes.
     async fn send_batch(&self, batch: Vec<pb::WatchResponse>) -> Result<(), End> {
-        let is_sent = if self.holds_page {
-            self.store.memory.send(self.store.session.claim(), &self.responses, Ok(batch)).await?
+        let slot = if self.holds_page {
+            self.store.memory.reserve(self.store.session.claim(), &self.responses).await?
         } else {
-            self.responses.send(Ok(batch)).await.is_ok()
+            self.responses.reserve().await.ok()
         };
-        if is_sent { Ok(()) } else { Err(End::Gone) }
+        slot.ok_or(End::Gone)?.send(Ok(batch));
+        Ok(())
     }
 
     /// Returns when to check for due progress reports, for the leader, and whether this host was removed.
