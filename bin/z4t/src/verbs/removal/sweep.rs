@@ -92,22 +92,49 @@ impl<'a> Sweep<'a> {
         }
     }
 
+    /// Removes dependents before their dependencies. A task with `--on-failure run` would otherwise be released, and
+    /// could run or be saved without its dependencies. Tasks whose dependent is still there wait for the next pass.
     async fn page(&mut self, mut tasks: Vec<PlannedTask>) -> Result<(), Failure> {
+        let of_page = dependents(self.client, ids_of(&tasks)).await?;
+        if of_page.releasers(|id| self.plan.selects(id)).is_empty() {
+            return self.layer(tasks, &of_page).await.map(drop);
+        }
+
+        let mut gone = BTreeSet::new();
+        while !tasks.is_empty() {
+            let needed = of_page.releasers(|id| self.plan.selects(id) && !gone.contains(id));
+            let layer = Vec::from_iter(tasks.extract_if(.., |task| !needed.contains(&task.id)));
+            if layer.is_empty() {
+                self.is_incomplete = true;
+                break;
+            }
+
+            // A long chain takes seconds. What we save and what we know about dependents must be only moments old.
+            let of_layer = dependents(self.client, ids_of(&layer)).await?;
+            gone.extend(self.layer(layer, &of_layer).await?);
+        }
+        Ok(())
+    }
+
+    /// Saves and removes tasks that release none of the others. Returns those that are gone, with their dependents.
+    async fn layer(
+        &mut self,
+        mut tasks: Vec<PlannedTask>,
+        dependents: &DependentGraph,
+    ) -> Result<BTreeSet<String>, Failure> {
         // A task that has got a dependent since the preview stays, because the dependent would go with it.
-        let dependents = dependents(self.client, tasks.iter().map(|task| task.id.clone())).await?;
         let is_new = |id: &&String| !self.plan.selects(id) && !self.plan.dependents.contains_key(*id);
         let spared =
             dependents.with_predecessors(dependents.cancelled.keys().filter(is_new).cloned().collect());
         tasks.retain(|task| !spared.contains(&task.id));
 
-        let mut ids = Vec::from_iter(tasks.iter().map(|task| task.id.clone()).chain(dependents.exportable()));
+        let mut ids = Vec::from_iter(ids_of(&tasks).chain(dependents.exportable()));
         ids.retain(|id| !self.followed.contains(id));
         let mut places = BTreeMap::new();
         let mut removed = Vec::new();
         let saved = self.save(&ids, &mut places).await;
         let was_saved = saved.is_ok();
-        let done =
-            if was_saved { self.remove_in_layers(tasks, &dependents, &mut removed).await } else { saved };
+        let done = if was_saved { self.remove(&tasks, &mut removed).await } else { saved };
 
         let gone = dependents.with_dependents(removed.clone());
         self.count(&gone, &removed.into_iter().collect());
@@ -125,7 +152,8 @@ impl<'a> Sweep<'a> {
 
         let mut cancelled = dependents.exportable();
         cancelled.retain(|id| gone.contains(id));
-        self.wait_until_cancelled(&cancelled).await
+        self.wait_until_cancelled(&cancelled).await?;
+        Ok(gone)
     }
 
     /// Appends tasks to the file, and notes their `places` there.
@@ -142,30 +170,6 @@ impl<'a> Sweep<'a> {
                 ids.iter().cloned().zip(lines).filter(|(_, line)| !line.is_empty()).unzip();
             places.extend(found.into_iter().zip(file.append(&lines)?));
             ids = &ids[answered..];
-        }
-        Ok(())
-    }
-
-    /// Removes dependents before their dependencies. A task with `--on-failure run` would otherwise be released, and
-    /// could run or be saved without its dependencies. Tasks whose dependent is still there wait for the next pass.
-    async fn remove_in_layers(
-        &mut self,
-        mut tasks: Vec<PlannedTask>,
-        dependents: &DependentGraph,
-        removed: &mut Vec<String>,
-    ) -> Result<(), Failure> {
-        let mut gone = BTreeSet::new();
-        while !tasks.is_empty() {
-            let needed = dependents.releasers(|id| self.plan.selects(id) && !gone.contains(id));
-            let layer = Vec::from_iter(tasks.extract_if(.., |task| !needed.contains(&task.id)));
-            if layer.is_empty() {
-                self.is_incomplete = true;
-                break;
-            }
-
-            let known = removed.len();
-            self.remove(&layer, removed).await?;
-            gone.extend(removed[known..].iter().cloned());
         }
         Ok(())
     }
@@ -229,6 +233,10 @@ impl<'a> Sweep<'a> {
         }
         Ok(())
     }
+}
+
+fn ids_of(tasks: &[PlannedTask]) -> impl Iterator<Item = String> {
+    tasks.iter().map(|task| task.id.clone())
 }
 
 /// Returns the lines of the first of these tasks. The line of a task that is gone is empty.
