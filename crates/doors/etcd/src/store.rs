@@ -145,12 +145,17 @@ impl Store {
     pub(crate) async fn ask_with_retries(&self, question: &ReadRequest) -> Result<KvResponse, Failure> {
         loop {
             match self.ask(question).await {
-                Err(failure) if failure.kind.is_temporary() && !self.service().is_stopping() => {
-                    sleep(RETRY_AFTER).await
-                }
+                Err(failure) if self.is_worth_retrying(&failure) => sleep(RETRY_AFTER).await,
                 answer => return answer,
             }
         }
+    }
+
+    /// Returns whether a call can still succeed on this host. Otherwise the client must learn that it needs another
+    /// one.
+    pub(crate) fn is_worth_retrying(&self, failure: &Failure) -> bool {
+        let service = self.service();
+        failure.kind.is_temporary() && !service.is_stopping() && !service.handle().is_removed()
     }
 
     /// Asks the nearest healthy replica. This works without a leader, but the answer can be old.

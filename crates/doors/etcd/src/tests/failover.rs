@@ -98,9 +98,21 @@ async fn a_watch_ends_instead_of_falling_silent_when_the_store_leaves_its_host()
             ticks.tick().await;
         }
     });
+    let mut late = watch_from_the_start(&client).await;
+    let revision = put(&client, "key", 2).await;
+    events(&mut late, revision).await;
+    events(&mut watcher, revision).await;
     let name = &leaving.host().identity().host;
     let staying = cluster.members[leader].host();
     until("the host is removed", async || staying.remove_peer(name).await.ok()).await;
+
+    // This watcher has to read the history, which the host can never do again.
+    until("the host knows that", async || leaving.host().is_removed()).await;
+    let create = pb::WatchCreateRequest { key: "key".into(), start_revision: 1, ..Default::default() };
+    let create = pb::watch_request::RequestUnion::CreateRequest(create);
+    drop(late.requests.send(pb::WatchRequest { request_union: Some(create) }.encode_to_vec().into()));
+    while late.next().await.is_ok() {}
+
     let end = watcher.next().await.expect_err("the stream ends");
     assert_eq!(end.code(), tonic::Code::Unavailable, "with this code, clients watch again: {end}");
     let ended = tokio::time::timeout(TIMEOUT, async { while chatty.next().await.is_ok() {} });

@@ -369,7 +369,7 @@ impl Stream {
                 Ok(Ok(answer)) => return Ok(Some(answer.body)),
                 Ok(Err(z4_kv::Error::AnswerTooLarge)) => return Ok(None),
                 Ok(Err(refusal)) => return Err(failures::refused(refusal).into()),
-                Err(failure) if failure.kind.is_temporary() && !self.store.service().is_stopping() => {}
+                Err(failure) if self.store.is_worth_retrying(&failure) => {}
                 Err(failure) => return Err(failure.into()),
             }
             if self.responses.is_closed() {
