@@ -1,13 +1,11 @@
 //! Encodes and decodes text and JSON in payloads and results, following the same rules as the other clients (ADR-0084).
 //!
 //! A value arrives intact, or is refused. `serde_json` alone does not ensure that: it writes `null` for NaN, and reads
-//! an integer of more than 64 bits as a rounded float. So [`check`] looks at a value before it is written, and we look
-//! at the numbers of a text before it is parsed.
+//! an integer of more than 64 bits as a rounded float. So [`JsonReader`] checks a value before it is written, and we
+//! look at the numbers of a text before it is parsed.
 //!
 //! # Caveats
 //! - serde does not tell a set from a list, so a set is stored as a list.
-
-mod check;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,7 +13,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use z4_types::ErrorKind;
+use z4_types::{ErrorKind, JsonReader};
 
 use crate::{Error, HandlerSuccess, NewTask, StoredTask, Task, WaitResult};
 
@@ -178,7 +176,7 @@ impl WaitResult {
 
 fn to_json<T: Serialize + ?Sized>(what: &str, value: &T) -> Result<Vec<u8>, Error> {
     let refuse = |why: &dyn Display| invalid(format!("cannot store the {what} as JSON: {why}"));
-    check::check(value).map_err(|why| refuse(&why))?;
+    JsonReader::AnyProgram.check(value).map_err(|why| refuse(&why))?;
     serde_json::to_vec(value).map_err(|why| refuse(&why))
 }
 

@@ -98,7 +98,6 @@
 
 mod admin;
 mod host;
-mod json_check;
 mod shard;
 mod stream;
 mod typed;

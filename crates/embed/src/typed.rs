@@ -22,8 +22,6 @@ use z4_machine::{
 };
 use z4_types::{ErrorKind, Millis, ReplicaFault, ShardTime};
 
-use crate::json_check::check_readable;
-
 /// How the reason begins if a command is undone. It is stored in answers, so it must not be reworded.
 const UNREADABLE: &str = "the JSON of a row or an event could not be read back";
 
@@ -209,7 +207,8 @@ impl<'a, E> CommandContext<'a, E> {
     }
 
     fn check_readable(&self, value: &impl Serialize) -> Result<(), ReplicaFault> {
-        let checked = if self.undo_log.is_some() { check_readable(value) } else { Ok(()) };
+        let checked =
+            if self.undo_log.is_some() { z4_types::JsonReader::SameType.check(value) } else { Ok(()) };
         checked.map_err(|why| ReplicaFault { kind: ErrorKind::Invalid, what: format!("{UNREADABLE}: {why}") })
     }
 

@@ -112,16 +112,16 @@ mod tests {
     #[test]
     fn turns_move_to_the_pool_while_the_driver_would_be_busy() {
         let mut load = DriverLoad::default();
-        assert_eq!(window(&mut load, &[100, 100]), []);
+        assert_eq!(window(&mut load, &[100, 100]), [0; 0]);
         assert_eq!(window(&mut load, &[150, 100]), [1, 2]);
         assert_eq!(window(&mut load, &[150, 100]), [1, 2], "an idle driver does not take them back");
         assert_eq!(window(&mut load, &[60, 60]), [1, 2]);
-        assert_eq!(window(&mut load, &[50, 50]), []);
+        assert_eq!(window(&mut load, &[50, 50]), [0; 0]);
     }
 
     #[test]
     fn short_turns_and_those_of_a_single_busy_shard_stay() {
         assert_eq!(window(&mut DriverLoad::default(), &[300, 24, 300]), [1, 3]);
-        assert_eq!(window(&mut DriverLoad::default(), &[800, 100]), []);
+        assert_eq!(window(&mut DriverLoad::default(), &[800, 100]), [0; 0]);
     }
 }

@@ -323,7 +323,7 @@ fn a_new_replica_catches_up_before_it_replaces_another() {
     check(&desired, &members(&[1, 2, 3], &[5]), &[1, 2, 3], 2, &MembershipStep::Wait);
     check(&desired, &members(&[1, 2, 3], &[5]), &[1, 2, 3, 5], 2, &change(&[5], &[], &[1]));
     check(&desired, &members(&[2, 3, 5], &[]), &[2, 3, 5], 2, &MembershipStep::Nothing);
-    assert_eq!(departed(&desired, &members(&[1, 2, 3], &[5])), []);
+    assert_eq!(departed(&desired, &members(&[1, 2, 3], &[5])), [0; 0]);
     assert_eq!(departed(&desired, &members(&[2, 3, 5], &[])), [1]);
 }
 

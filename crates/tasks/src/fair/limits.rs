@@ -191,7 +191,7 @@ mod tests {
             (rate(538_461, 3), 1),
         ] {
             let mut bucket = TokenBucket::default();
-            assert_eq!(bucket.tokens(rate, DAY), rate.burst.into());
+            assert_eq!(bucket.tokens(rate, DAY), u64::from(rate.burst));
             let mut taken = 0;
             for round in 0..10_000_u64 {
                 let now = DAY + DurationMs(round * step);
