@@ -354,3 +354,20 @@ async fn a_watcher_is_told_about_a_rescue_even_if_it_resumes_at_a_lost_entry() {
     assert!(is_told(&mut shard.watch(Index(first.0 + 1_000))).await);
     assert_eq!(next(&mut shard.watch(first)).await, [3]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_host_joins_without_a_vote() {
+    z4_testkit::begin_test();
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = |name| z4_embed::Config::new(name, dir.path().join(name), "127.0.0.1:0");
+    let first = z4_embed::Host::start(config("a")).await.expect("starts");
+    let addresses = Vec::from_iter(first.registry().members().map(|member| member.address.clone()));
+    let _standby =
+        z4_embed::Host::start(config("b").with_join(addresses).with_standby()).await.expect("joins");
+
+    let roles = until("both hosts are members", async || {
+        let roles = Vec::from_iter(first.registry().members().map(|member| member.is_standby()));
+        (roles.len() == 2).then_some(roles)
+    });
+    assert_eq!(roles.await, [false, true]);
+}

@@ -5,7 +5,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
-use z4_client::{ConnectionState, NewTask, QueuePatch};
+use z4_client::{ConnectionState, NewTask, PullOptions, QueuePatch, StopReason, TaskPatch};
 use z4_proto::convert::pb_duration;
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
@@ -65,6 +65,40 @@ fn a_draining_consumer_is_told_to_reconnect_when_the_leader_changes() {
             until("it leads", || async { cluster.client(0).transfer_leader(2, host).await.ok() }).await;
         }
         assert_eq!(end_of(&mut stream).await.kind, ErrorKind::Unavailable);
+    });
+}
+
+#[test]
+fn a_managed_stream_learns_of_a_cancel_and_of_a_pause() {
+    simulated_test(|| async {
+        let cluster = Cluster::start().await;
+        let client = cluster.client(0);
+        let id = client.create("mail", NewTask::text("ann")).await.expect("creates");
+        let options = PullOptions { managed: true, ..PullOptions::new("mail") };
+        let mut stream = client.pull(options).await.expect("opens");
+        let tasks = stream.next_batch().await.expect("delivers").expect("is open");
+
+        client.cancel(&[id]).await.expect("cancels");
+        assert_eq!(stream.next_batch().await.expect("has news").map(|tasks| tasks.len()), Some(0));
+        assert_eq!(stream.take_revoked(), [(tasks[0].token, StopReason::Cancelled)]);
+        assert!(!stream.take_paused());
+
+        client.pause_queue("mail", "", "").await.expect("pauses");
+        assert_eq!(stream.next_batch().await.expect("has news").map(|tasks| tasks.len()), Some(0));
+        assert_eq!([stream.take_paused(), stream.take_paused()], [true, false]);
+        assert_eq!(stream.take_revoked(), []);
+    });
+}
+
+#[test]
+fn a_patch_can_remove_all_metadata() {
+    simulated_test(|| async {
+        let cluster = Cluster::start().await;
+        let client = cluster.client(0);
+        let id =
+            client.create("mail", NewTask::text("ann").metadata("tenant", "acme")).await.expect("creates");
+        client.update(id, TaskPatch::new().clear_metadata()).await.expect("updates");
+        assert_eq!(client.get(id).await.expect("exists").metadata.len(), 0);
     });
 }
 
