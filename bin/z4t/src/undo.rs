@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{Access, access};
 use z4_env::{Disk as _, RealDisk};
-use z4_types::TaskId;
+use z4_proto::removals::{UNCERTAIN, is_in_transit};
 use z4_types::shell::quoted;
 use z4_types::values::rough_size;
 
@@ -34,8 +34,6 @@ use crate::session::Session;
 const KEPT_DAYS: u64 = 30;
 /// How the names of those files end. No other file is ever deleted.
 const SUFFIX: &str = ".z4-undo.jsonl";
-/// Marks the line of a task in transit that may have arrived instead of being removed.
-pub(crate) const UNCERTAIN: &str = "?";
 const ADVICE: &str = "choose another location with --save FILE, or skip the undo file with --no-save";
 
 impl UndoOptions {
@@ -182,14 +180,6 @@ impl UndoFile {
     }
 }
 
-/// Returns whether a line is a pending follow-up, or a dead task that was moving to another queue.
-fn is_in_transit(line: &str) -> bool {
-    let Ok(task) = serde_json::from_str::<serde_json::Value>(line) else { return false };
-    let id = task["id"].as_str().and_then(|id| id.parse::<TaskId>().ok());
-    let is_follow_up = id.is_some_and(|id| id.queue() == TaskId::PENDING_QUEUE);
-    is_follow_up || task["sent_to"].is_string() || task["moves_to_dead_letter_queue"] == true
-}
-
 fn default_folder() -> Option<PathBuf> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")))?;
@@ -267,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_task_in_transit_is_marked_from_its_first_write_until_its_removal_is_confirmed() {
-        let follow_up = TaskId::new(z4_types::Millis(1), TaskId::PENDING_QUEUE, 1);
+        let follow_up = z4_types::TaskId::new(z4_types::Millis(1), z4_types::TaskId::PENDING_QUEUE, 1);
         let lines = [
             r#"{"state":"dead"}"#.to_owned(),
             r#"{"sent_to":"mail"}"#.to_owned(),

@@ -6,13 +6,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use z4_types::TaskId;
 use z4_types::limits::BATCH_TASKS_MAX;
 
-use crate::v1::{Follower, ListFollowersRequest, ListFollowersResponse};
+use crate::v1::{Follower, ListFollowersRequest, ListFollowersResponse, PlannedTask};
 
 // Names from 0.2.0, kept so that existing programs compile.
 #[doc(hidden)]
 pub use self::DependentGraph as Dependents;
+
+/// Marks the line of a task in transit, which may have arrived instead of being removed. An import refuses such a line.
+pub const UNCERTAIN: &str = "?";
+
+/// Returns whether an exported line is a pending follow-up, or a dead task that is moving to another queue.
+#[must_use]
+pub fn is_in_transit(line: &str) -> bool {
+    let Ok(task) = serde_json::from_str::<serde_json::Value>(line) else { return false };
+    let id = task["id"].as_str().and_then(|id| id.parse::<TaskId>().ok());
+    let is_follow_up = id.is_some_and(|id| id.queue() == TaskId::PENDING_QUEUE);
+    is_follow_up || task["sent_to"].is_string() || task["moves_to_dead_letter_queue"] == true
+}
 
 /// All tasks that are cancelled together with some others.
 #[derive(Debug, Default)]
@@ -98,6 +111,16 @@ impl DependentGraph {
     pub fn releasers(&self, must_not_run: impl Fn(&str) -> bool) -> BTreeSet<String> {
         let guarded = self.released_by.iter().filter(|(id, _)| must_not_run(id));
         self.with_predecessors(guarded.flat_map(|(_, dependencies)| dependencies).cloned().collect())
+    }
+
+    /// Takes those of `tasks` that can be removed now without letting a dependent run that `must_not_run`.
+    pub fn take_layer(
+        &self,
+        tasks: &mut Vec<PlannedTask>,
+        must_not_run: impl Fn(&str) -> bool,
+    ) -> Vec<PlannedTask> {
+        let needed = self.releasers(must_not_run);
+        tasks.extract_if(.., |task| !needed.contains(&task.id)).collect()
     }
 }
 

@@ -12,6 +12,7 @@ use std::io::{BufRead as _, BufReader, Read};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use z4_client::{Client, ErrorKind};
+use z4_proto::removals::UNCERTAIN;
 use z4_proto::v1::{ImportSetupRequest, ImportTasksRequest};
 use z4_types::{TaskId, TaskStates, labels};
 
@@ -20,7 +21,6 @@ use crate::confirmation::{Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Progress, TextTone, count, things};
 use crate::session::Session;
-use crate::undo::UNCERTAIN;
 
 const BATCH_TASKS: usize = 1_000;
 const BATCH_BYTES: usize = 512 << 10;

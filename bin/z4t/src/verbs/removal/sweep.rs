@@ -102,8 +102,7 @@ impl<'a> Sweep<'a> {
 
         let mut gone = BTreeSet::new();
         while !tasks.is_empty() {
-            let needed = of_page.releasers(|id| self.plan.selects(id) && !gone.contains(id));
-            let layer = Vec::from_iter(tasks.extract_if(.., |task| !needed.contains(&task.id)));
+            let layer = of_page.take_layer(&mut tasks, |id| self.plan.selects(id) && !gone.contains(id));
             if layer.is_empty() {
                 self.is_incomplete = true;
                 break;

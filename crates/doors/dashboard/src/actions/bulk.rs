@@ -7,6 +7,8 @@
 //! Counting and changing both go piece by piece, a few seconds with each request. The form of each answer has all that
 //! is needed to go on, so the host keeps nothing, and the work stops when the visitor leaves the page.
 
+use std::collections::BTreeSet;
+
 use z4_proto::v1::{self, Matched, PurgeState};
 use z4_service::{RedriveRate, Verb};
 use z4_types::values::{parse_rate, rate_in_words, rate_text};
@@ -192,7 +194,7 @@ impl BulkAction {
         let [queue, filter, page_token] =
             ["queue", "filter", "page"].map(|value| visit.get(value).to_owned());
         let before = if self.removes() && !dry_run { visit.link.number("before")? } else { 0 };
-        if before > 0 && !queue.is_empty() {
+        if before > 0 {
             return removal::remove_piece(visit, self, before, page_token).await;
         }
         if self == Self::Purge {
@@ -203,38 +205,47 @@ impl BulkAction {
             return Ok(self.change(visit, selection, Vec::new(), Vec::new()).await?.0.unwrap_or_default());
         }
         // A selection has one queue. So we search, and name the tasks. Their etags make sure that they still match.
-        let found = self.search(visit, before, page_token).await?;
-        let (ids, etags): (Vec<_>, _) = found.tasks.into_iter().map(|task| (task.id, task.etag)).unzip();
-        let matched = ids.len() as u64;
-        let skipped = if dry_run || ids.is_empty() {
-            0
-        } else {
-            // The service sees only ids, so the filter would be missing in the audit trail.
-            let (kind, verb) = match self {
-                Self::Retry => ("tasks-redriven", "redrive"),
-                Self::Run => ("tasks-run", "run"),
-                Self::Cancel | Self::Purge => ("tasks-cancelled", "cancel"),
-            };
-            let which = z4_types::TaskChangeText::filter(None, &filter);
-            let text = format!("{verb} {} {which}", things(matched, "task"));
-            let change = self.change(visit, None, ids, etags);
-            visit.session.call().audited(kind, text, change).await?.1.len() as u64
+        let found = self.search(visit, &filter, before, page_token).await?;
+        let tasks = Vec::from_iter(
+            found.tasks.into_iter().map(|task| v1::PlannedTask { id: task.id, etag: task.etag }),
+        );
+        let answers =
+            if dry_run || tasks.is_empty() { Vec::new() } else { self.change_found(visit, &tasks).await? };
+        let skipped = answers.iter().filter(|is_changed| !**is_changed).count() as u64;
+        Ok(Matched { changed: tasks.len() as u64 - skipped, skipped, next_page_token: found.next_page_token })
+    }
+
+    /// Changes tasks that a search has found. Returns for each whether it was changed.
+    pub(super) async fn change_found(
+        self,
+        visit: &PageRequest,
+        tasks: &[v1::PlannedTask],
+    ) -> Result<Vec<bool>, Failure> {
+        // The service sees only ids, so the filter would be missing in the audit trail.
+        let (kind, verb) = match self {
+            Self::Retry => ("tasks-redriven", "redrive"),
+            Self::Run => ("tasks-run", "run"),
+            Self::Cancel | Self::Purge => ("tasks-cancelled", "cancel"),
         };
-        Ok(Matched { changed: matched - skipped, skipped, next_page_token: found.next_page_token })
+        let which = z4_types::TaskChangeText::filter(None, visit.get("filter"));
+        let text = format!("{verb} {} {which}", things(tasks.len() as u64, "task"));
+
+        let (ids, etags) = tasks.iter().map(|task| (task.id.clone(), task.etag.clone())).unzip();
+        let change = self.change(visit, None, ids, etags);
+        let (_, errors) = visit.session.call().audited(kind, text, change).await?;
+        let failed = BTreeSet::from_iter(errors.iter().map(|error| error.index as usize));
+        Ok((0..tasks.len()).map(|index| !failed.contains(&index)).collect())
     }
 
     /// Returns a piece of the tasks of all queues. Unless `before` is 0, those created after that time are left out.
     pub(super) async fn search(
         self,
         visit: &PageRequest,
+        filter: &str,
         before: u64,
         page_token: String,
     ) -> Result<v1::SearchTasksResponse, Failure> {
-        let request = v1::SearchTasksRequest {
-            filter: self.narrowed(visit.get("filter")),
-            page_size: PIECE,
-            page_token,
-        };
+        let request = v1::SearchTasksRequest { filter: self.narrowed(filter), page_size: PIECE, page_token };
         let mut found = visit.insights().search_tasks(request).await.answer()?;
         // An id from the future is older than a change of the clock.
         let since = before.saturating_add(1)..=visit.session.service().handle().wall().0;

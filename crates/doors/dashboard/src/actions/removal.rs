@@ -8,14 +8,16 @@
 //! - The host keeps nothing between the download and the click. A task that changes in between is removed if it matches
 //!   then, whatever the file says. The page therefore advises to pause a busy queue, or to use `z4t`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use z4_proto::removals::DependentGraph;
+use z4_proto::removals::{DependentGraph, UNCERTAIN, is_in_transit};
 use z4_proto::v1::{self, Matched};
 use z4_service::Verb;
-use z4_types::{CounterFloor, ErrorKind, Failure, reason};
+use z4_types::limits::BATCH_TASKS_MAX;
+use z4_types::{CounterFloor, ErrorKind, Failure, TaskId, reason};
 
 use super::bulk::{BulkAction, purged};
 use crate::formatting::things;
@@ -32,6 +34,10 @@ const DEPENDENT_CALLS_MAX: usize = 200;
 /// A host exports no more tasks than this in one call.
 const EXPORT_TASKS: usize = 1_000;
 const TOO_LARGE: &str = "These tasks are too large to download here. The z4t command saves them in a file.";
+const TOO_MANY_BLOCKED: &str =
+    "Too many of these tasks are blocked to remove them here. Use the z4t command.";
+/// The token for continuing on the first page. An empty one would mean that the removal has finished.
+const FIRST_PAGE: &str = "first";
 
 /// What the question of a removal adds to its form.
 #[derive(Default)]
@@ -108,48 +114,135 @@ pub(super) async fn download(visit: &PageRequest, action: BulkAction) -> Result<
     Ok(PageResponse::File { name: file_name(visit, before), lines })
 }
 
-/// Removes tasks of one queue for about a second, from `page_token` on.
+/// Removes tasks for about a second, from `page_token` on.
 pub(super) async fn remove_piece(
     visit: &PageRequest,
     action: BulkAction,
     before: u64,
     page_token: String,
 ) -> Result<Matched, Failure> {
-    let v1::PlanRemovalRequest { queue, states, filter, .. } = request(visit, action);
     let until = Instant::now() + Duration::from_millis(u64::from(CALL_MS) / 4);
-    let mut matched = Matched { next_page_token: page_token, ..Matched::default() };
+    let mut matched = Matched::default();
+    let mut page_token = if page_token == FIRST_PAGE { String::new() } else { page_token };
     let mut page_token = loop {
-        let page = plan(visit, action, before, matched.next_page_token).await?;
-        let mut rest = v1::RemoveTasksRequest {
-            queue: queue.clone(),
-            states: states.clone(),
-            filter: filter.clone(),
-            tasks: page.tasks,
-        };
-        while !rest.tasks.is_empty() {
-            let answers = visit.recovery().remove_tasks(rest.clone()).await.answer()?.removed;
-            rest.tasks.drain(..answers.len());
-            for is_removed in answers {
-                matched.changed += u64::from(is_removed);
-                matched.skipped += u64::from(!is_removed);
-            }
-        }
-
-        matched.next_page_token = page.next_page_token;
-        if matched.next_page_token.is_empty() {
+        let page = plan(visit, action, before, page_token.clone()).await?;
+        let is_finished = remove_page(visit, action, before, page.tasks, until, &mut matched).await?;
+        if is_finished && page.next_page_token.is_empty() {
             break page.reserved_keys_token;
         }
+        if is_finished {
+            page_token = page.next_page_token;
+        }
         if Instant::now() >= until {
-            return Ok(matched);
+            let next_page_token = if page_token.is_empty() { FIRST_PAGE.into() } else { page_token };
+            return Ok(Matched { next_page_token, ..matched });
         }
     };
 
     // The tasks are gone. What remains are the keys that finished ones have reserved.
+    let v1::PlanRemovalRequest { queue, states, .. } = request(visit, action);
     while !page_token.is_empty() {
         let request = v1::PurgeQueueRequest { queue: queue.clone(), states: states.clone(), page_token };
         page_token = visit.queues().purge_queue(request).await.answer()?.next_page_token;
     }
     Ok(matched)
+}
+
+/// Removes dependents before their dependencies, because a task with `--on-failure run` would otherwise be released.
+/// If such a task cannot be removed, its dependencies are skipped. Returns false if time ran out, after some progress.
+async fn remove_page(
+    visit: &PageRequest,
+    action: BulkAction,
+    before: u64,
+    mut tasks: Vec<v1::PlannedTask>,
+    until: Instant,
+    matched: &mut Matched,
+) -> Result<bool, Failure> {
+    let ids = |tasks: &[v1::PlannedTask]| Vec::from_iter(tasks.iter().map(|task| task.id.clone()));
+    let mut remaining = BTreeSet::from_iter(ids(&tasks));
+    let mut graph = dependents(visit, ids(&tasks)).await?;
+
+    // A dependent outside this page may be on another one.
+    if !graph.released.is_empty() || graph.next_request().is_some() {
+        let mut blocked = selected_blocked_tasks(visit, action, before).await?;
+        blocked.retain(|task| remaining.insert(task.id.clone()));
+        if !blocked.is_empty() {
+            tasks.append(&mut blocked);
+            // A dependent is newer than its dependencies, and would be cancelled with them before its turn.
+            tasks.sort_by_cached_key(|task| Reverse(task.id.parse::<TaskId>().ok().map(|id| id.counter())));
+            graph = dependents(visit, ids(&tasks)).await?;
+        }
+    }
+
+    let mut skipped = 0;
+    loop {
+        let layer = graph.take_layer(&mut tasks, |id| remaining.contains(id));
+        if layer.is_empty() {
+            matched.skipped += (skipped + tasks.len()) as u64;
+            return Ok(true);
+        }
+
+        let removed = remove(visit, action, &layer).await?;
+        matched.changed += removed.len() as u64;
+        skipped += layer.len() - removed.len();
+        removed.iter().for_each(|id| _ = remaining.remove(id));
+        if !removed.is_empty() && !tasks.is_empty() && Instant::now() >= until {
+            return Ok(false);
+        }
+    }
+}
+
+/// Returns the blocked tasks that the action removes.
+async fn selected_blocked_tasks(
+    visit: &PageRequest,
+    action: BulkAction,
+    before: u64,
+) -> Result<Vec<v1::PlannedTask>, Failure> {
+    let filter = match action {
+        BulkAction::Purge if !purged(visit).1.contains(&v1::PurgeState::Waiting) => return Ok(Vec::new()),
+        BulkAction::Purge => "state = blocked".to_owned(),
+        _ => format!("state = blocked AND ({})", visit.get("filter")),
+    };
+    let mut request =
+        v1::PlanRemovalRequest { queue: visit.get("queue").to_owned(), filter, before, ..Default::default() };
+
+    let mut blocked = Vec::new();
+    for _ in 0..DEPENDENT_CALLS_MAX {
+        let page = plan_of(visit, action, request.clone()).await?;
+        blocked.extend(page.tasks);
+        if blocked.len() > DEPENDENTS_MAX {
+            break;
+        }
+        if page.next_page_token.is_empty() {
+            return Ok(blocked);
+        }
+        request.page_token = page.next_page_token;
+    }
+    Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, TOO_MANY_BLOCKED))
+}
+
+/// Removes the tasks that still have their etags, and returns their ids.
+async fn remove(
+    visit: &PageRequest,
+    action: BulkAction,
+    tasks: &[v1::PlannedTask],
+) -> Result<Vec<String>, Failure> {
+    let v1::PlanRemovalRequest { queue, states, filter, .. } = request(visit, action);
+    let mut request = v1::RemoveTasksRequest { queue, states, filter, tasks: Vec::new() };
+    let mut answers = Vec::new();
+    while answers.len() < tasks.len() {
+        request.tasks = tasks[answers.len()..].iter().take(BATCH_TASKS_MAX).cloned().collect();
+        answers.extend(match request.queue.is_empty() {
+            true => action.change_found(visit, &request.tasks).await?,
+            false => visit.recovery().remove_tasks(request.clone()).await.answer()?.removed,
+        });
+    }
+    Ok(tasks
+        .iter()
+        .zip(answers)
+        .filter(|(_, is_removed)| *is_removed)
+        .map(|(task, _)| task.id.clone())
+        .collect())
 }
 
 async fn export(visit: &PageRequest, action: BulkAction, before: u64) -> Result<String, Failure> {
@@ -171,7 +264,10 @@ async fn export(visit: &PageRequest, action: BulkAction, before: u64) -> Result<
                 v1::ExportTasksByIdRequest { ids: ids.iter().take(EXPORT_TASKS).cloned().collect() };
             let lines = visit.recovery().export_tasks_by_id(request).await.answer()?.lines;
             ids.drain(..lines.len());
-            file.extend(lines.iter().flat_map(|line| [line, "\n"]));
+            // The file is made before the removal, so nothing can confirm that such a task has not arrived.
+            file.extend(
+                lines.iter().flat_map(|line| [if is_in_transit(line) { UNCERTAIN } else { "" }, line, "\n"]),
+            );
             if file.len() > FILE_BYTES_MAX {
                 return Err(too_large());
             }
@@ -184,22 +280,31 @@ async fn export(visit: &PageRequest, action: BulkAction, before: u64) -> Result<
     }
 }
 
-/// Returns a page of the tasks. For all queues, that comes from a search, and `before` is a time.
+/// Returns a page of the tasks that the action removes.
 async fn plan(
     visit: &PageRequest,
     action: BulkAction,
     before: u64,
     page_token: String,
 ) -> Result<v1::PlanRemovalResponse, Failure> {
-    if !visit.get("queue").is_empty() {
-        let request = v1::PlanRemovalRequest { before, page_token, ..request(visit, action) };
+    plan_of(visit, action, v1::PlanRemovalRequest { before, page_token, ..request(visit, action) }).await
+}
+
+/// Answers a request for a plan. For all queues, the page comes from a search, and `before` is a time.
+async fn plan_of(
+    visit: &PageRequest,
+    action: BulkAction,
+    request: v1::PlanRemovalRequest,
+) -> Result<v1::PlanRemovalResponse, Failure> {
+    let before = request.before;
+    if !request.queue.is_empty() {
         let mut page = visit.recovery().plan_removal(request).await.answer()?;
         page.tasks.retain(|task| before == 0 || !is_imported_later(visit, &task.etag));
         return Ok(page);
     }
 
     let before = if before == 0 { visit.clock.now.0 } else { before };
-    let found = action.search(visit, before, page_token).await?;
+    let found = action.search(visit, &request.filter, before, request.page_token).await?;
     Ok(v1::PlanRemovalResponse {
         exportable: found.tasks.iter().all(|task| visit.may(Verb::ReadPayloads, queue_or_any(&task.queue))),
         tasks: found.tasks.into_iter().map(|task| v1::PlannedTask { id: task.id, etag: task.etag }).collect(),

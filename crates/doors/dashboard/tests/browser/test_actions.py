@@ -14,6 +14,7 @@ from clusters import Cluster
 from playwright.sync_api import Page, expect
 from servers import until
 from visitors import ACTIONS, ACTIONS_IN_ORDER, command, link, main, offer, request, rows, submit, title
+from z4 import NewTask
 
 
 @pytest.fixture(scope="module")
@@ -155,6 +156,39 @@ def test_the_offered_file_undoes_it(page: Page, cluster: Cluster, tmp_path: Path
 
     cluster.shell(f"cd '{tmp_path}' && {undo}")
     assert [client.get(id).state for id in (first, dependent, later)] == ["due", "blocked", "due"]
+
+
+@pytest.mark.parametrize("action", ["purge-queue", "cancel-tasks", "cancel-everywhere"])
+def test_a_removal_releases_none_of_its_own_tasks(page: Page, cluster: Cluster, action: str) -> None:
+    client, queue, metadata = cluster.client, f"chained/{action}", {"chained": action}
+    first = client.push(queue, "first", metadata=metadata)
+    second = client.push(queue, "second", metadata=metadata, after=[first], on_failure="run", delay=3_600)
+    # A plan has 5,000 tasks on each page, by date. These come between the two dependents.
+    client.push_many(queue, [NewTask("other", metadata=metadata, after=[first], delay=1_800)] * 5_000)
+    client.push(queue, "third", metadata=metadata, after=[second], on_failure="run")
+    outside = client.push(queue + "/next", "not selected", after=[first], on_failure="run")
+    matching = f'metadata.chained = "{action}"'
+    links = {
+        "purge-queue": link(action, queue=queue),
+        "cancel-tasks": link(action, queue=queue, filter=matching),
+        "cancel-everywhere": link("cancel-tasks", filter=matching),
+    }
+    page.goto(cluster.url + links[action])
+    submit(page).click()
+    expect(main(page)).to_contain_text("ed 5,003 tasks.")
+    until(lambda: client.get(outside).state == "due", "the release of the task that was not selected")
+    assert list(client.tasks(queue)) == []
+
+
+def test_the_offered_file_marks_a_task_in_transit(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.z4t("queue", "create", queue + "/full", "--max-backlog", 1)
+    cluster.client.push(queue + "/full", "fills the queue")
+    cluster.z4t("queue", "create", queue, "--dead-letter-queue", queue + "/full")
+    cluster.dead(queue, "no")
+    page.goto(cluster.url + link("purge-queue", queue=queue, which="dead"))
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download the tasks first").click()
+    assert download.value.path().read_text().startswith("?{")
 
 
 def test_a_file_that_is_too_large_is_not_offered(page: Page, cluster: Cluster, queue: str) -> None:
