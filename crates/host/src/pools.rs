@@ -119,8 +119,9 @@ pools! { sizes =>
     ClusterWatches("cluster_watches", MOST, 64),
     /// etcd API watchers, including their keys
     KeyWatchers("key_watcher_bytes", MOST, sizes.buffer(64 << 20)),
+    // A scan over keys of a megabyte takes more than 20 MiB.
     /// Long reads, such as lists, and key-value reads with large responses
-    Views("views", TURNS, 16),
+    Views("views", TURNS, sizes.per_gib(16).clamp(4, 16)),
     /// Large messages that are being converted from or to JSON
     Conversions("json_conversions", TURNS, 2),
     /// Webhook requests and connections. A low open file limit shrinks this pool
