@@ -215,6 +215,12 @@ impl<'r> RecoveryEvidence<'r> {
         }
     }
 
+    /// Returns whether the replica is the only voter, as far as any report knows.
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        self.have_all_answered() && self.other_voters().next().is_none()
+    }
+
     fn have_all_answered(&self) -> bool {
         // A replica that waits for its first snapshot does not know whom to expect.
         let knows_voters = !self.members.voters.is_empty();
@@ -242,10 +248,6 @@ impl<'r> RecoveryEvidence<'r> {
 
     fn covers_commit(&self, end: LogPosition) -> bool {
         end.index >= self.highest(|report| report.commit)
-    }
-
-    fn is_alone(&self) -> bool {
-        self.have_all_answered() && self.other_voters().next().is_none()
     }
 
     fn highest<T: Ord>(&self, of: impl Fn(&LogReport) -> T) -> T {

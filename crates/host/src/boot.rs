@@ -180,7 +180,7 @@ fn open_log(
     let check = |log: &RecoveredLog| log_check::check(records, metas, log);
     let open = || Wal::open_checked(Arc::clone(disk), wal_config(config), &floor, check);
     let damage = match (!Wal::is_set_aside(&**disk, &dir)?).then(open) {
-        None | Some(Ok(_)) if config.has_copied_log => {
+        Some(Ok(_)) if config.has_copied_log => {
             tracing::info!(
                 "the log is a copy, so this host compares it with the other voters' logs before it votes"
             );
@@ -199,6 +199,9 @@ fn open_log(
         &metas.iter().map(|(shard, meta)| (*shard, (meta.applied, meta.term))).collect(),
     )?;
     driver.log_set_aside(damage);
+    if config.has_copied_log {
+        driver.mark_log_as_copy();
+    }
     let (wal, recovered) = Wal::open(Arc::clone(disk), wal_config(config), &floor)?;
     Ok((wal, recovered, salvaged))
 }
@@ -457,7 +460,7 @@ fn open_store(config: &Config, disk: &Arc<dyn Disk>) -> Result<Store, BootError>
     })
 }
 
-fn wal_config(config: &Config) -> z4_wal::Config {
+pub(crate) fn wal_config(config: &Config) -> z4_wal::Config {
     z4_wal::Config {
         dir: config.peer_dir.join("wal"),
         segment_bytes: config.sizes.segment_bytes,

@@ -41,7 +41,7 @@ mod unknown_peers;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Acquire, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -144,6 +144,8 @@ pub(crate) struct Cluster {
     is_confirmed: AtomicBool,
     /// A new replica with a lower id may have run here before, after these files were copied. See `replicas.rs`.
     first_fresh_replica: AtomicU64,
+    /// Whether the registry of a host with a copied log is known to be newer than its start.
+    has_caught_up: AtomicBool,
     /// See [`crate::HostHandle::is_muted`].
     pub(crate) is_muted: AtomicBool,
     fenced: RwLock<crate::FencedHosts>,
@@ -203,6 +205,7 @@ impl Cluster {
             duplicates: Mutex::default(),
             is_confirmed: AtomicBool::new(false),
             first_fresh_replica,
+            has_caught_up: AtomicBool::new(false),
             is_muted,
             watermarks: Mutex::default(),
             fenced: RwLock::new(opener.fenced()),
@@ -251,7 +254,7 @@ impl Cluster {
             helpers.spawn(cluster.job("copy-hold", copy_hold::seek_confirmation));
         }
         if cluster.config.has_copied_log {
-            helpers.spawn(cluster.job("copy-age", replicas::find_first_fresh_replica));
+            helpers.spawn(cluster.job("copy-age", replicas::catch_up_with_registry));
         }
         helpers.spawn(cluster.job("upgrade", upgrade::follow));
         helpers.spawn(cluster.job("standby", standby::follow));
@@ -394,6 +397,8 @@ impl Cluster {
                 driver.hand_over();
             }
 
+            // This is read first, because it vouches only for a registry that is read after it.
+            let has_caught_up = this.has_caught_up.load(Acquire);
             let (registry, records) = (this.registry(), this.records());
             let mut controller = this.controller.lock();
             let mut unfit = this.hosts_with_wrong_clocks();
@@ -407,7 +412,14 @@ impl Cluster {
             let standby = registry.hosts.iter().filter(|host| host.is_standby());
             driver.set_standby(standby.map(|host| host.id.clone()).collect());
             driver.hear_clocks(this.walls(), crate::clocks::counted(&registry, &this.config.host));
-            (controller.pass(driver, &registry, &records), registry)
+            let errands = controller.pass(driver, &registry, &records);
+
+            let changes_replicas =
+                errands.iter().any(|errand| !matches!(errand, ControllerAction::Command(_)));
+            if has_caught_up && !changes_replicas && this.unopened().is_empty() {
+                driver.confirm_routes();
+            }
+            (errands, registry)
         });
         let Ok((errands, registry)) = answer.await else { return };
 

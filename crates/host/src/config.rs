@@ -57,7 +57,7 @@ pub struct Config {
     pub copy_suspicion: Option<String>,
     /// Whether the files were copied since the last start that was not on hold. [`Config::check_copy`] sets it.
     pub has_copied_files: bool,
-    /// Whether the log is a copy, which may lack entries that this host has confirmed. [`Config::check_copy`] sets it.
+    /// Whether the log may be a copy, and lack entries that this host has confirmed. [`Config::check_copy`] sets it.
     pub has_copied_log: bool,
     /// Whether this is the first start of a fork. [`Config::check_copy`] sets it; see [`crate::HostHandle::is_muted`].
     pub is_new_fork: bool,

@@ -33,6 +33,7 @@ use z4_net::Listener;
 use z4_registry::{HostRecord, Registry};
 use z4_transport::{RefusalReason, expected_by, turn_callers_away};
 use z4_types::{ErrorKind, HostId, ReplicaFault};
+use z4_wal::Wal;
 
 use crate::bootstrap::redial_wait;
 use crate::error::{COPY_ADVICE, START_EMPTY};
@@ -84,10 +85,11 @@ impl Config {
             *self = on_disk(self, fork::prepare).await?;
             on_disk(self, forget_copied_newcomer).await?;
 
+            self.has_copied_log = on_disk(self, may_have_outdated_log).await?;
             let Some(candidate) = on_disk(self, Candidate::read).await? else { return Ok(()) };
             let evidence = candidate.investigate(self, listener).await;
             self.has_copied_files = candidate.files == FileHistory::Copied;
-            self.has_copied_log = candidate.is_new_copy && evidence.has_peers;
+            self.has_copied_log |= candidate.is_new_copy && evidence.has_peers;
             let verdict = evidence.verdict(&candidate.previous.address, self.assume_moved);
 
             // A copy without peers elects itself at once, and no log recovery would stop it.
@@ -377,6 +379,19 @@ fn member_identity(config: &Config) -> Option<HostIdentity> {
     found.is_member().then_some(found)
 }
 
+/// Returns whether the log may be older than the last run, whatever the file `STARTED` says about itself. Only a host
+/// with peers can do anything about that.
+fn may_have_outdated_log(config: &Config) -> Result<bool, BootError> {
+    if member_identity(config).is_none() {
+        return Ok(false);
+    }
+    let was_replaced = StartRecord::read(config)?.is_some_and(|record| record.has_other_log(config));
+    // The last start may have been that of a copy, which has not caught up.
+    let is_set_aside =
+        Wal::is_set_aside(&*config.disk, &crate::boot::wal_config(config).dir).unwrap_or(false);
+    Ok((was_replaced || is_set_aside) && read_data(config)?.0.members().any(|host| host.id != config.host))
+}
+
 /// Gives copied directories that belong to no cluster a new instance id. The original may have joined a cluster since.
 /// With its instance id, the copy would get the original's replicas, and vote without their logs.
 fn forget_copied_newcomer(config: &Config) -> Result<(), BootError> {
@@ -394,7 +409,8 @@ fn forget_copied_newcomer(config: &Config) -> Result<(), BootError> {
 
 /// Returns the newest registry on disk, and the last log index of each shard.
 fn read_data(config: &Config) -> Result<(Registry, BTreeMap<u32, u64>), BootError> {
-    let config = crate::config::fitting(config, &*config.disk);
+    // Only a start that is not refused may set an intact log aside.
+    let config = Config { has_copied_log: false, ..crate::config::fitting(config, &*config.disk) };
     let opened = crate::boot(&config, config.disk.clone(), config.clock.clone(), 0)?;
     let log_ends = opened.driver.status().iter().map(|replica| (replica.shard.0, replica.last.0)).collect();
 

@@ -14,7 +14,7 @@ mod bugs;
 mod divergence;
 mod health;
 mod index_skip;
-mod log_recovery;
+pub(crate) mod log_recovery;
 mod machine_slot;
 mod remedies;
 mod repair;

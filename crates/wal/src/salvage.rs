@@ -165,6 +165,14 @@ impl Wal {
         disk.exists(&dir.join(MARKER)).map_err(io_error("list", dir))
     }
 
+    /// Returns the [birth stamp](z4_env::FileOrigin::birth_stamp) of the log in `dir`. It changes when the log is
+    /// copied or set aside. It belongs to a file that every sync changes, so even a tool that skips unchanged files
+    /// replaces it when it restores an older log.
+    #[must_use]
+    pub fn birth_stamp(disk: &dyn Disk, dir: &Path) -> Option<u64> {
+        disk.origin(&dir.join(sync_mark::NAME)).birth_stamp
+    }
+
     /// Renames the segments, so that [`Wal::open`] starts a new log, and returns what can still be read from
     /// them. `floor` gives the last entry that each shard has in the base. Only later entries are returned.
     ///

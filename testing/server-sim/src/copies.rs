@@ -12,10 +12,10 @@ use std::rc::Rc;
 use tokio::time::sleep;
 use z4_env::{Disk, MemoryDisk, OpenMode};
 use z4_host::{CommandRequest, PlacementRules};
-use z4_registry::ReplicaRole;
-use z4_service::RescueOptions;
+use z4_registry::{RegistryCommand, ReplicaRole};
+use z4_service::{CallContext, RescueOptions};
 use z4_tasks::command::NewTask;
-use z4_types::{ClusterVersion, ShardId};
+use z4_types::{ClusterVersion, Failure, ShardId};
 
 use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
 use crate::counter::Counter;
@@ -31,6 +31,8 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     copy_of_silent_host,
     old_copy_beside_failed_host,
     copy_from_before_replica,
+    copy_of_former_sole_voter,
+    new_disk_of_sole_voter,
     fork_without_witness,
     copies_after_shrinking,
     copies_after_growing,
@@ -122,7 +124,11 @@ async fn old_copy_beside_failed_host(run: &ScenarioContext) {
     cluster.must("push", ADMIN, call!(|call| call.tasks().push(queue("mail"), None, &tasks).await)).await;
     dissolve(&cluster);
 
-    restored.copy_files_from(&old);
+    if one_in(2) {
+        restored.copy_files_from(&old);
+    } else {
+        restored.restore_changed_files_from(&old);
+    }
     behind.start();
     sleep(millis(0..3_000)).await;
     restored.start();
@@ -176,9 +182,8 @@ async fn copy_from_before_replica(run: &ScenarioContext) {
     cluster.wait_until_settled().await;
 
     let add: &Call<'_, _> = call!(|call| {
-        let request = CommandRequest::from(bytes::Bytes::from("add")).with_id(request_id());
         call.cluster().catch_up().await?;
-        call.read(call.service().handle().propose(shard, request)).await
+        add(call, shard).await
     });
     behind.kill();
     cluster.must("add", ADMIN, add).await;
@@ -187,6 +192,13 @@ async fn copy_from_before_replica(run: &ScenarioContext) {
     restored.copy_files_from(&old);
     behind.start();
     restored.start();
+
+    // A restart must not end the doubt, whether or not the missing replica has been created by then.
+    if one_in(2) {
+        sleep(millis(0..3_000)).await;
+        restored.cut_power();
+        restored.start();
+    }
     sleep(2 * REACTION_MAX).await;
     let early = behind.call("add", ADMIN, ATTEMPT_TIMEOUT, add).await;
     assert!(early.is_err(), "P19: the shard serves without its confirmed command");
@@ -195,6 +207,69 @@ async fn copy_from_before_replica(run: &ScenarioContext) {
     cluster.wait_until_settled().await;
     cluster.verify_replicas().await;
     dissolve(&cluster);
+}
+
+/// A shard has got more voters since its only voter's files were copied. The copy starts while the others are down.
+async fn copy_of_former_sole_voter(run: &ScenarioContext) {
+    let (cluster, [restored, ..]) = three_hosts(run).await;
+    let shard = create_shard_on(&cluster, &restored).await;
+    let old = MemoryDisk::copy(&restored.disk.borrow(), random());
+
+    let placement = PlacementRules { voters: Some(3), ..PlacementRules::default() };
+    let grow: &Call<'_, _> = call!(|call| {
+        call.cluster().operate(RegistryCommand::UpdateShard { shard, placement: placement.clone() }).await
+    });
+    cluster.must("add voters", ADMIN, grow).await;
+    cluster.wait_until_settled().await;
+    cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    dissolve(&cluster);
+
+    restored.copy_files_from(&old);
+    restored.start();
+    sleep(REACTION_MAX).await;
+    if one_in(2) {
+        restored.cut_power();
+        restored.start();
+        sleep(REACTION_MAX).await;
+    }
+    let early = restored.call("add", ADMIN, ATTEMPT_TIMEOUT, call!(|call| add(call, shard).await)).await;
+    assert!(early.is_err(), "P19: a copy serves that takes itself for the only voter");
+
+    cluster.others(&restored).iter().for_each(|server| server.start());
+    cluster.wait_until_settled().await;
+    cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    cluster.verify_replicas().await;
+    dissolve(&cluster);
+}
+
+/// The copy is current, and its host really is the only voter.
+async fn new_disk_of_sole_voter(run: &ScenarioContext) {
+    let (cluster, [moved, ..]) = three_hosts(run).await;
+    let shard = create_shard_on(&cluster, &moved).await;
+    moved.stop().await;
+    replace_with_copy(&moved);
+    moved.start();
+    cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    cluster.wait_until_settled().await;
+    dissolve(&cluster);
+}
+
+/// Creates a counter whose only voter is on `server`.
+async fn create_shard_on(cluster: &Cluster, server: &Server) -> ShardId {
+    let pinned = [(server.id.clone(), ReplicaRole::Voter)].into();
+    let rules = PlacementRules { voters: Some(1), pinned, ..PlacementRules::default() };
+    let create: &Call<'_, _> =
+        call!(|call| call.cluster().create_shard(Counter::KIND, "single", rules.clone()).await);
+    let shard = cluster.must("create a shard", ADMIN, create).await;
+    cluster.wait_until_settled().await;
+    cluster.must("catch up", ADMIN, call!(|call| call.cluster().catch_up().await)).await;
+    cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    shard
+}
+
+async fn add(call: CallContext<'_>, counter: ShardId) -> Result<(), Failure> {
+    let request = CommandRequest::from(bytes::Bytes::from("add")).with_id(request_id());
+    call.read(call.service().handle().propose(counter, request)).await.map(drop)
 }
 
 /// All machines reboot with `Z4_FORK`. They are either production, or its snapshots in a network of their own.

@@ -51,6 +51,7 @@ pub struct Server {
     /// The address that the server advertises, if that is not its own.
     pub(crate) advertised: RefCell<Option<String>>,
     birth_stamp: Cell<u64>,
+    log_birth_stamp: Cell<u64>,
     machine: RefCell<Arc<SimulatedMachine>>,
     /// The latest process. `None` if the server is meant to be down.
     process: RefCell<Option<Arc<Process>>>,
@@ -72,6 +73,7 @@ impl Server {
             may_exit: Cell::new(false),
             advertised: RefCell::default(),
             birth_stamp: Cell::new(0),
+            log_birth_stamp: Cell::new(0),
             machine: machine.into(),
             process: RefCell::default(),
             service: RefCell::default(),
@@ -171,8 +173,14 @@ impl Server {
 
     /// Replaces the disk of a stopped server with a copy of the files on `source`, as `cp -a` would make it.
     pub(crate) fn copy_files_from(&self, source: &MemoryDisk) {
-        self.disk.replace(source.copy(random()));
-        self.birth_stamp.set(random());
+        self.restore_changed_files_from(source);
+        self.birth_stamp.set(self.log_birth_stamp.get());
+    }
+
+    /// Restores a backup of the server's last run, as `rsync` would. The record of the start is not replaced.
+    pub(crate) fn restore_changed_files_from(&self, backup: &MemoryDisk) {
+        self.disk.replace(backup.copy(random()));
+        self.log_birth_stamp.set(random());
     }
 
     /// Runs `work` inside the server with a session of `user`, as a door does for a connection.
@@ -239,6 +247,7 @@ impl Server {
             process: Arc::clone(process),
             failure: Arc::clone(&self.disk_failure),
             birth_stamp: self.birth_stamp.get(),
+            log_birth_stamp: self.log_birth_stamp.get(),
         };
         let mut config = Config {
             advertise: self.advertised.borrow().clone().unwrap_or_else(|| self.address()),

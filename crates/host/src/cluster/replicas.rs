@@ -5,12 +5,10 @@
 //!
 //! A host that starts from an old copy of its files lacks the replicas that it got later. They may have voted and
 //! confirmed entries, so they must not begin as if they were new. They recover their logs, as the copied replicas do.
-//!
-//! # Caveats
-//! - That doubt is not on disk. It ends if the host restarts before such a replica has caught up.
+//! The copied log stays set aside until they have done that, so a restart does not end their doubt.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -31,11 +29,15 @@ use crate::records::{self, NewReplica, ReplicaRecord, ReplicaRecords};
 
 const REGISTRY_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Finds out which replicas were created before a copied host has started. Until then, all of them are in doubt.
-pub(super) async fn find_first_fresh_replica(this: Weak<Cluster>) {
+/// Finds out which replicas were created before a copied host has started. Until then, all of them are in doubt. Ends
+/// when this host's own registry has all of them.
+pub(super) async fn catch_up_with_registry(this: Weak<Cluster>) {
     while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
         if let Ok(newest) = cluster.router.read_newest_registry().await {
-            return cluster.first_fresh_replica.store(newest.next_replica, Relaxed);
+            cluster.first_fresh_replica.fetch_min(newest.next_replica, Relaxed);
+            if cluster.registry().sequence >= newest.sequence {
+                return cluster.has_caught_up.store(true, Release);
+            }
         }
         drop(cluster);
         tokio::time::sleep(REGISTRY_RETRY_PAUSE).await;

@@ -6,6 +6,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 use z4_env::{FileOrigin, OpenMode};
+use z4_wal::Wal;
 
 use crate::identity::check_line;
 use crate::{BootError, Config};
@@ -27,6 +28,9 @@ pub(super) struct StartRecord {
     /// The birth stamp of this file, if a host on hold has written it. The other fields then describe the original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) held_birth_stamp: Option<u64>,
+    /// See [`Wal::birth_stamp`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) log_birth_stamp: Option<u64>,
 }
 
 /// What has happened to the files since the previous start.
@@ -65,6 +69,11 @@ impl StartRecord {
         } else {
             FileHistory::Unknown
         }
+    }
+
+    /// Returns whether the log has been replaced since this record was written.
+    pub(super) fn has_other_log(&self, config: &Config) -> bool {
+        self.log_birth_stamp.zip(log_birth_stamp(config)).is_some_and(|(then, now)| then != now)
     }
 
     /// Returns whether a host on hold has already run from these very files.
@@ -114,7 +123,12 @@ fn warn_of_failure(written: Result<(), BootError>) {
 /// Keeps the suspicion, but spares the next start another recovery of the log.
 fn write_held(config: &Config) -> Result<(), BootError> {
     let Some(original) = StartRecord::read(config)? else { return Ok(()) };
-    replace_file(config, |origin| StartRecord { held_birth_stamp: origin.birth_stamp, ..original })
+    let log_birth_stamp = log_birth_stamp(config);
+    replace_file(config, |origin| StartRecord {
+        held_birth_stamp: origin.birth_stamp,
+        log_birth_stamp,
+        ..original
+    })
 }
 
 /// Writes a new file even if nothing has changed. Otherwise `rsync` would skip it when it restores an older backup.
@@ -125,8 +139,13 @@ pub(super) fn write_current(config: &Config) -> Result<(), BootError> {
         location,
         is_copy: false,
         held_birth_stamp: None,
+        log_birth_stamp: log_birth_stamp(config),
     };
     replace_file(config, describe)
+}
+
+fn log_birth_stamp(config: &Config) -> Option<u64> {
+    Wal::birth_stamp(&*config.disk, &crate::boot::wal_config(config).dir)
 }
 
 /// Replaces the file atomically. `record` gets the origin of the new file.

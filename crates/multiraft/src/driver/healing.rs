@@ -12,6 +12,7 @@ use super::{Driver, LogInstruction};
 use crate::containment::ShardBugs;
 use crate::frame_part::FramePart;
 use crate::machine::StateMachine;
+use crate::replica::log_recovery::LogProvenance;
 use crate::replica::{DamageIncident, IncidentKind, SalvageRequest, SalvageStatus};
 use crate::snapshot::SnapshotJob;
 
@@ -30,6 +31,7 @@ pub(super) struct HealingState {
     /// Set while a damaged log is kept: how many more batches must be written, once no replica is in doubt.
     pub(super) aside: Option<u8>,
     was_log_damaged: bool,
+    provenance: LogProvenance,
     incidents: VecDeque<DamageIncident>,
     /// How many incidents of each kind there have been.
     counts: [u64; 3],
@@ -43,6 +45,20 @@ impl<M: StateMachine> Driver<M> {
         self.healing.was_log_damaged = damage.is_some();
         if let Some(text) = damage {
             self.report(DamageIncident { shard: None, kind: IncidentKind::Damaged, text });
+        }
+    }
+
+    /// Tells the driver that the log that was set aside is a copy. The routes that come from it may be outdated, and
+    /// the host may lack replicas. So the log stays set aside until [`Driver::confirm_routes`].
+    pub fn mark_log_as_copy(&mut self) {
+        assert!(self.healing.aside.is_some(), "a copied log is set aside first");
+        self.healing.provenance = LogProvenance::CopyWithOldRoutes;
+    }
+
+    /// Tells the driver that its replicas and routes are those of a registry that is newer than the start.
+    pub fn confirm_routes(&mut self) {
+        if self.healing.provenance == LogProvenance::CopyWithOldRoutes {
+            self.healing.provenance = LogProvenance::Copy;
         }
     }
 
@@ -120,12 +136,17 @@ impl<M: StateMachine> Driver<M> {
     /// Called once after every tick.
     pub(super) fn tick_healing(&mut self) -> Result<(), ReplicaFault> {
         self.look_for_damage();
-        let mut is_in_doubt = false;
+        let mut is_in_doubt = self.healing.provenance == LogProvenance::CopyWithOldRoutes;
         for shard in std::mem::take(&mut self.healing.shards) {
             let Some(local) = self.replicas.get_mut(&shard) else { continue };
             is_in_doubt |= local.health.is_in_doubt();
             let others = self.post.replicas(shard).filter(|id| *id != local.consensus.replica()).count();
-            local.tick_health(others, self.peers.is_receiving(shard))?;
+            let provenance = match self.healing.provenance {
+                // Newer routes come from the registry, so it cannot wait for them. Every member has a replica of it.
+                LogProvenance::CopyWithOldRoutes if shard == ShardId(0) => LogProvenance::Copy,
+                provenance => provenance,
+            };
+            local.tick_health(others, provenance, self.peers.is_receiving(shard))?;
             self.heal(shard);
         }
         let is_written = !self.is_writing() && self.collected.records.is_empty();

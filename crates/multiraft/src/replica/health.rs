@@ -17,7 +17,7 @@ use z4_types::{HostId, Index, LogEntry, PlantedBug, ReplicaFault, ShardId};
 
 use super::Replica;
 use super::bugs::Bugs;
-use super::log_recovery::LogRecovery;
+use super::log_recovery::{LogProvenance, LogRecovery};
 use super::repair::{PinnedCheckpoint, Repair};
 use crate::frame_part::HealingMessage;
 use crate::machine::StateMachine;
@@ -177,13 +177,18 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Called at every tick unless [`Health::is_quiet`]. `others` is the number of replicas that messages go to.
-    pub(crate) fn tick_health(&mut self, others: usize, gets_snapshot: bool) -> Result<(), ReplicaFault> {
+    pub(crate) fn tick_health(
+        &mut self,
+        others: usize,
+        provenance: LogProvenance,
+        gets_snapshot: bool,
+    ) -> Result<(), ReplicaFault> {
         self.health.ticks = self.health.ticks.wrapping_add(1);
         self.health.loans.retain(|_, loan| loan.tick());
 
         // A snapshot replaces both the log and the rows, so there is no point in mending them meanwhile.
         if !self.installing && !self.consensus.has_snapshot() {
-            self.tick_log_recovery(others);
+            self.tick_log_recovery(others, provenance);
             if !gets_snapshot && !self.is_lent() {
                 self.tick_repair(others)?;
                 self.tick_bugs();

@@ -7,6 +7,9 @@
 //! Entries that are certainly committed are applied at once, as after any restart. They say who the other voters are
 //! and, in the registry, on which hosts. The checkpoint may still name replicas that were deleted since.
 //!
+//! A copied log can be so old that it names only this replica as a voter, although others have been promoted since.
+//! Such a replica needs an answer from every other replica, learners included ([`LogProvenance`]).
+//!
 //! There may be no leader, because all logs have holes. So each answer also brings entries, from the log or its
 //! fragments:
 //! ```text
@@ -33,6 +36,18 @@ const STRAGGLER_TICKS: u32 = 15;
 /// No log is this up to date.
 const UNREACHABLE: LogPosition = LogPosition::start_of(Term(u64::MAX));
 
+/// Where the host's log comes from. This decides whether a replica may believe that it is the only voter.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum LogProvenance {
+    /// It is the log that the host has last written.
+    #[default]
+    Original,
+    /// It is a copy, and the shard may have replicas that we have no route to.
+    CopyWithOldRoutes,
+    /// It is a copy, and we can ask every replica of the shard.
+    Copy,
+}
+
 /// See the documentation of the module.
 #[derive(Default)]
 pub(super) struct LogRecovery {
@@ -40,6 +55,8 @@ pub(super) struct LogRecovery {
     reports: LogReports,
     /// True once enough voters have answered. Until then the replica ignores Raft messages.
     pub(super) is_informed: bool,
+    /// Whether the answers so far name no other voter.
+    is_alone: bool,
     /// Set if committed entries cannot be found.
     pub(super) lost: Option<(Index, String)>,
     ticks: u32,
@@ -49,6 +66,10 @@ impl LogRecovery {
     pub(super) fn trouble(&self) -> &'static str {
         match self.is_informed {
             true => "it has lost a part of its log, and is fetching that part from the other replicas",
+            false if self.is_alone => {
+                "its log is a copy, and it does not lead until the registry and the other replicas have confirmed \
+                 that it is still the only voter"
+            }
             false => {
                 "it may have lost a part of its log, and does not vote until the other voters have answered"
             }
@@ -195,7 +216,7 @@ impl<M: StateMachine> Replica<M> {
         );
     }
 
-    pub(super) fn tick_log_recovery(&mut self, others: usize) {
+    pub(super) fn tick_log_recovery(&mut self, others: usize, provenance: LogProvenance) {
         let Some(recovery) = &mut self.health.log_recovery else { return };
         recovery.ticks = recovery.ticks.wrapping_add(1);
         let ticks = recovery.ticks;
@@ -206,19 +227,27 @@ impl<M: StateMachine> Replica<M> {
             self.inquire(None);
         }
         if have_all_answered || ticks >= STRAGGLER_TICKS {
-            self.judge_log();
+            let may_be_alone = match provenance {
+                LogProvenance::Original => true,
+                LogProvenance::CopyWithOldRoutes => false,
+                LogProvenance::Copy => have_all_answered,
+            };
+            self.judge_log(may_be_alone);
         }
     }
 
     /// Draws the conclusions from the answers so far.
-    fn judge_log(&mut self) {
+    fn judge_log(&mut self, may_be_alone: bool) {
         let own = self.log_report();
         let Some(recovery) = &mut self.health.log_recovery else { return };
         let evidence = RecoveryEvidence::new(self.consensus.replica(), &own, &recovery.reports);
 
         // This is decided once. We cannot have forgotten what is written later, and would never catch up with it.
         if !recovery.is_informed {
-            let Some(rejoin) = evidence.rejoin() else { return };
+            recovery.is_alone = evidence.is_alone();
+            let Some(rejoin) = evidence.rejoin().filter(|_| may_be_alone || !recovery.is_alone) else {
+                return;
+            };
             self.consensus.abstain(rejoin.abstain_through);
             self.consensus.set_least_log(rejoin.least_log);
             recovery.is_informed = true;

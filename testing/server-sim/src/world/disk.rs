@@ -44,8 +44,10 @@ pub struct FaultyDisk {
     pub process: Arc<Process>,
     /// The current fault, if any.
     pub failure: Arc<Mutex<Option<DiskFailure>>>,
-    /// The birth stamp of all files. It changes when they are copied.
+    /// The birth stamp of all files but the log's. It changes when they are copied.
     pub birth_stamp: u64,
+    /// The birth stamp of the log's files.
+    pub log_birth_stamp: u64,
 }
 
 struct FaultyFile {
@@ -91,8 +93,12 @@ impl Disk for FaultyDisk {
     }
 
     /// Without a location, every start looks like one after a reboot.
-    fn origin(&self, _path: &Path) -> FileOrigin {
-        FileOrigin { birth_stamp: Some(self.birth_stamp), location: None }
+    fn origin(&self, path: &Path) -> FileOrigin {
+        let is_log = path.parent().is_some_and(|dir| dir.ends_with("wal"));
+        FileOrigin {
+            birth_stamp: Some(if is_log { self.log_birth_stamp } else { self.birth_stamp }),
+            location: None,
+        }
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

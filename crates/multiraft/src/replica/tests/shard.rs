@@ -211,7 +211,7 @@ impl Shard {
         for _ in 0..ticks {
             for host in &mut self.hosts {
                 host.replica.consensus.tick();
-                host.replica.tick_health(2, false).expect("it goes on");
+                host.replica.tick_health(2, Default::default(), false).expect("it goes on");
             }
 
             // A tick is long enough for several round trips.
