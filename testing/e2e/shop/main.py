@@ -21,6 +21,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from random import Random
 from typing import Iterator, Sequence
@@ -37,6 +38,8 @@ from watch import Watch, clock, say
 
 #: The first deployment, split, new host and new secret come in these rounds.
 ROUNDS_MIN = 5
+#: Ends the search for a fault that does not exist.
+ROUNDS_MAX = 2_000
 #: The faults of a round begin within so many seconds.
 STAGGER_SECONDS = 6
 CALM_SECONDS = 10
@@ -48,6 +51,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--minutes", type=float, default=1, help=f"how long; at least {ROUNDS_MIN} rounds are played")
     parser.add_argument("--seed", type=int, default=Random().randrange(10**6), help="chooses the faults")
+    parser.add_argument("--only", metavar="TEXT", help="play only rounds that have a fault with this text in its name")
     parser.add_argument("--skip-fsync", action="store_true", help="plant a bug: the hosts skip fsync")
     parser.add_argument("--direct", action="store_true", help="connect the application to the hosts, without a proxy")
     parser.add_argument("--upgrade-from", type=Path, metavar="Z4", help="begin with this server, and upgrade it")
@@ -61,6 +65,8 @@ def main() -> int:
     shop = build(folder, options.upgrade_from or Z4, options.skip_fsync, has_proxy=not options.direct)
     random = Random(options.seed)
     plan = upgrade_rounds(shop, options.upgrade_from) if options.upgrade_from else rounds(shop, random)
+    if options.only:
+        plan = (faults for faults in islice(plan, ROUNDS_MAX) if any(options.only in each.name for each in faults))
     findings = trade(shop, plan, options.minutes, random, 1 if options.skip_fsync else ROUNDS_MIN)
 
     for name, found in findings.items():
