@@ -11,7 +11,8 @@
 //!
 //! # Invariants
 //! - A pool remembers a user only while that user holds or awaits something.
-//! - Only [`PoolPermit::force`] exceeds a share or a size.
+//! - Only [`PoolPermit::force`] exceeds a share or a size. What a user holds beyond the largest possible share stops
+//!   only that user.
 //! # Not here
 //! - Which pools there are: `pools.rs`.
 //!
@@ -89,6 +90,8 @@ struct Part {
     leaves_one_in: usize,
     /// Invariant: the sum of `by_user`.
     used: usize,
+    /// Invariant: the sum of [`Part::overdraft_of`] over all users.
+    overdraft: usize,
     by_user: BTreeMap<u64, usize>,
 }
 
@@ -139,6 +142,7 @@ impl ResourcePool {
         for (at, part) in self.state.lock().parts.iter_mut().enumerate() {
             part.size = if at == COMMON { size } else { size.div_ceil(rules.reserves_one_in) };
             part.leaves_one_in = rules.leaves_one_in;
+            part.overdraft = part.by_user.keys().map(|user| part.overdraft_of(*user)).sum();
         }
     }
 
@@ -397,24 +401,36 @@ impl Part {
 
     fn has_room(&self, user: u64, more: usize, percent: usize) -> bool {
         let own = self.held_by(user);
-        let left_by_others = self.size.saturating_sub(self.used - own);
+        let held_by_others = (self.used - own) - (self.overdraft - self.overdraft_of(user));
+        let left_by_others = self.size.saturating_sub(held_by_others);
 
         // This is rounded down, so that somebody can have the last place.
         let kept_free = if user == 0 { 0 } else { left_by_others / self.leaves_one_in };
         own.saturating_add(more) <= (left_by_others - kept_free).saturating_mul(percent) / 100
     }
 
+    /// Returns how much more a user holds than it could take of an empty pool.
+    fn overdraft_of(&self, user: u64) -> usize {
+        let share_max = self.size - self.size / self.leaves_one_in;
+        // The sum is the cheaper test, and nearly always enough.
+        if user == 0 || self.used <= share_max { 0 } else { self.held_by(user).saturating_sub(share_max) }
+    }
+
     fn add(&mut self, user: u64, more: usize) {
+        self.overdraft -= self.overdraft_of(user);
         self.used += more;
         *self.by_user.entry(user).or_default() += more;
+        self.overdraft += self.overdraft_of(user);
     }
 
     fn remove(&mut self, user: u64, less: usize) {
+        self.overdraft -= self.overdraft_of(user);
         self.used -= less;
         let own = self.by_user.get_mut(&user).expect("only what was added is removed");
         *own -= less;
         if *own == 0 {
             self.by_user.remove(&user);
         }
+        self.overdraft += self.overdraft_of(user);
     }
 }

@@ -196,6 +196,7 @@ impl Calls {
         let request = answer.extensions_mut().remove();
         answer.map(|body| {
             AnswerBody::new(body, streams, link, end, Some(places))
+                .of_method(served.purpose)
                 .keeping(request)
                 .until_revoked(session, Some(status))
         })

@@ -343,7 +343,11 @@ impl ClientConnection {
     /// Counts `bytes` of a stream's answers. They cannot be refused, because the work that they report is already done.
     #[must_use]
     pub fn stream(&self, bytes: usize) -> UnreadBytes {
-        let mut held = self.0.connections.answers.nothing(self.owner());
+        self.stream_for(ClaimPurpose::Other, bytes)
+    }
+
+    pub(crate) fn stream_for(&self, purpose: ClaimPurpose, bytes: usize) -> UnreadBytes {
+        let mut held = self.0.connections.answers.nothing(self.owner().to(purpose));
         held.force(bytes);
         self.count(&mut self.0.connections.table.lock(), held)
     }
@@ -355,17 +359,17 @@ impl ClientConnection {
 
     /// Waits until there is memory for more answers.
     pub async fn room(&self) {
-        while self.must_wait() {
+        while self.must_wait(ClaimPurpose::Other) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns whether a stream has to wait for memory before it produces its next message.
-    pub(crate) fn must_wait(&self) -> bool {
-        let connections = &self.0.connections;
+    pub(crate) fn must_wait(&self, purpose: ClaimPurpose) -> bool {
+        let (connections, claim) = (&self.0.connections, self.owner().to(purpose));
         // This is checked without the table first, because there usually is room.
-        !connections.answers.has_room(self.owner(), 1)
-            && !connections.make_room(&mut connections.table.lock(), self.owner(), 1)
+        !connections.answers.has_room(claim, 1)
+            && !connections.make_room(&mut connections.table.lock(), claim, 1)
     }
 
     fn count(&self, table: &mut Table, held: PoolPermit) -> UnreadBytes {
@@ -492,5 +496,21 @@ mod tests {
         tokio::time::advance(STUCK_AFTER).await;
         assert!(paused.answer(1).is_ok());
         assert!(is_closed(&mut deaf_end) && !is_closed(&mut paused_end));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_of_a_huge_message_holds_up_no_worker_and_no_other_user() {
+        let connections = with_places(17);
+        let connect = |user| {
+            let (link, end) = connections.enter();
+            link.call(PoolClaim { user, ..UNAUTHENTICATED }, true).expect("has a place");
+            (link, end)
+        };
+        let [(slow, _), (same_user, _), (other_user, _)] = &[1, 1, 2].map(connect);
+        let _unread = slow.stream(3 * UNREAD_BYTES_MAX);
+
+        assert!(same_user.must_wait(ClaimPurpose::Other));
+        assert!(!same_user.must_wait(ClaimPurpose::Ack));
+        assert!(!other_user.must_wait(ClaimPurpose::Other) && other_user.answer(1 << 20).is_ok());
     }
 }

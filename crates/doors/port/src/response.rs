@@ -7,7 +7,8 @@
 //! closed (`connections.rs`).
 //!
 //! Unary answers of a few KiB do not count, because the number of calls limits them. All messages of a stream count,
-//! since HTTP/2 buffers many of them for a client that has granted a large window.
+//! since HTTP/2 buffers many of them for a client that has granted a large window. The streams of workers and of lease
+//! renewals can use the pool's reserve for acks, so that a slow watcher costs nobody a lease.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,6 +22,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
+use z4_host::ClaimPurpose;
 use z4_proto::status::FailureExt as _;
 use z4_service::{PoolClaim, PoolPermit, Session};
 use z4_types::Failure;
@@ -64,6 +66,8 @@ pub(crate) struct AnswerBody {
     body: Body,
     /// Whether the answer is a stream, which can have many messages.
     streams: bool,
+    /// Which reserves of the pool for answers the stream can use.
+    purpose: ClaimPurpose,
     link: ClientConnection,
     /// The part of a large message that was not sent yet.
     rest: Option<(Bytes, UnreadBytes)>,
@@ -102,8 +106,8 @@ impl AnswerBody {
     ) -> Self {
         Self {
             body,
-
             streams,
+            purpose: ClaimPurpose::Other,
             link,
             rest: None,
             counted: None,
@@ -120,6 +124,11 @@ impl AnswerBody {
     /// counted twice against the limit for answers that clients have not read.
     pub(crate) fn with_counted(self, counted: Option<UnreadBytes>) -> Self {
         Self { counted, ..self }
+    }
+
+    /// Lets a stream use the reserve for acks, if its method has that `purpose`.
+    pub(crate) fn of_method(self, purpose: ClaimPurpose) -> Self {
+        if purpose == ClaimPurpose::Ack { Self { purpose, ..self } } else { self }
     }
 
     /// Counts the memory of the request until the answer ends.
@@ -172,7 +181,7 @@ impl AnswerBody {
                 ready!(pause.as_mut().poll(cx));
                 self.pause = None;
             }
-            if !self.link.must_wait() {
+            if !self.link.must_wait(self.purpose) {
                 return Poll::Ready(());
             }
             self.pause = Some(Box::pin(sleep(POLL_INTERVAL)));
@@ -204,7 +213,7 @@ impl AnswerBody {
         }
         let unread = match &mut self.counted {
             Some(counted) => Ok(counted.split(bytes.len())),
-            None if self.streams => Ok(self.link.stream(bytes.len())),
+            None if self.streams => Ok(self.link.stream_for(self.purpose, bytes.len())),
             None => self.link.answer(bytes.len()),
         };
         match unread {

@@ -43,6 +43,22 @@ fn p18_one_user_leaves_room_in_every_pool_and_many_leave_the_reserves() {
 }
 
 #[test]
+fn p18_an_overdraft_stops_only_its_own_user() {
+    let pools = ResourcePools::new(&SizeLimits::default());
+    for &kind in PoolKind::ALL {
+        let pool = &pools[kind];
+        let mut greedy = fill(pool, user(1));
+        let left_for_another = fill(pool, user(2)).amount();
+        greedy.force(3 * pool.size());
+        assert!(!pool.has_room(user(1), 1), "{kind:?}");
+        assert_eq!(fill(pool, user(2)).amount(), left_for_another, "{kind:?}");
+
+        drop(greedy);
+        assert!(pool.state.lock().parts.iter().all(|part| part.overdraft == 0), "{kind:?}");
+    }
+}
+
+#[test]
 fn a_turn_goes_to_the_user_who_holds_least() {
     let pool = ResourcePool::new(PoolKind::SqlThreads, 4);
     let context = &mut Context::from_waker(Waker::noop());
