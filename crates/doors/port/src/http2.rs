@@ -29,7 +29,7 @@ use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, SendStream};
 use http_body::Body as _;
 use tokio::task::coop::unconstrained;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
@@ -76,7 +76,7 @@ pub(crate) async fn serve(
         connection = builder.handshake::<_, Bytes>(socket) => connection?,
         () = &mut stop => return Ok(()),
     };
-    let mut silence = pin!(silence(connection.ping_pong().expect("it is taken only here")));
+    let mut silence = pin!(silence(connection.ping_pong().expect("it is taken only here"), link.clone()));
     let (mut requests, mut is_stopping) = (FuturesUnordered::new(), false);
     let (mut short, rounds) = (FuturesUnordered::new(), EagerPoller::new());
     let mut round = |cx: &mut Context<'_>, has_calls: &mut bool| {
@@ -122,12 +122,15 @@ fn run(calls: &mut FuturesUnordered<impl Future<Output = ()>>, cx: &mut Context<
     calls.len() < before
 }
 
-/// Returns when the client has not answered a ping in time.
-async fn silence(mut pings: PingPong) {
+/// Returns when the client has neither answered a ping nor sent anything else in time. On a slow link, the ping can
+/// wait behind megabytes of responses, while the client's window updates show that it is reading them.
+async fn silence(mut pings: PingPong, link: ClientConnection) {
     loop {
         sleep(KEEP_ALIVE_EVERY).await;
-        if !matches!(timeout(KEEP_ALIVE_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
-            return;
+        tokio::select! {
+            biased;
+            Ok(_) = pings.ping(Ping::opaque()) => {}
+            () = link.silent_for(KEEP_ALIVE_TIMEOUT) => return,
         }
     }
 }
