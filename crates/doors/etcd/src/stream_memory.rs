@@ -22,6 +22,9 @@ use crate::failures;
 /// How long a client may take for one message. That is enough for the largest fragment at 100 kB/s.
 const STALL_MAX: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 
+/// How much of its share of this door's part a user may take. A full share would leave too little for one snapshot.
+const SHARE_PERCENT: usize = 75;
+
 /// The host's pool, and this door's part of it. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct StreamMemory {
@@ -44,7 +47,8 @@ impl StreamMemory {
     }
 
     pub(crate) fn has_room(&self, claim: PoolClaim, bytes: usize) -> bool {
-        self.pools.iter().all(|pool| pool.has_room(claim, bytes))
+        let [host, door] = &self.pools;
+        host.has_room(claim, bytes) && door.has_room_within(claim, bytes, share_percent(claim))
     }
 
     /// Takes `bytes` at once.
@@ -53,7 +57,9 @@ impl StreamMemory {
     /// `Overloaded` if there is no room.
     pub(crate) fn take(&self, claim: PoolClaim, bytes: usize) -> Result<StreamPermit, Failure> {
         let [host, door] = &self.pools;
-        Ok(StreamPermit([host.take(claim, bytes)?, door.take(claim, bytes)?]))
+        let mut permits = [host.take(claim, bytes)?, door.nothing(claim)];
+        permits[1].grow_within(bytes, share_percent(claim))?;
+        Ok(StreamPermit(permits))
     }
 
     /// Waits for room in the channel of a stream that holds a permit. Returns None if the client has disconnected.
@@ -75,6 +81,11 @@ impl StreamMemory {
             }
         }
     }
+}
+
+/// On an open cluster, there is no other user to leave room for.
+fn share_percent(claim: PoolClaim) -> usize {
+    if claim.user == PoolClaim::NO_USER.user { 100 } else { SHARE_PERCENT }
 }
 
 impl StreamPermit {
