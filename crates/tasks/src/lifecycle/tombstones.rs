@@ -10,6 +10,9 @@
 //! ids that the bucket has skipped, which belong to tasks that a restore has lost or an import has left out. A task
 //! that is gone counts as done only if it has no tombstone and is in no summary.
 //!
+//! An id cannot leave a summary. So if an import brings such a task back, a row overrides the summary for ten minutes,
+//! while the import adds the task's dependents. If the task fails again, its new tombstone outlasts that row.
+//!
 //! # Invariants
 //! - A summary can err in one direction only: it may turn a success into an unknown outcome.
 //! # Caveats
@@ -127,7 +130,16 @@ impl Bucket {
             store.delete(&key::request(self.id, scope, RequestId(id.0)));
             self.forget_eviction(store, at, RequestId(id.0), scope)?;
         }
-        Ok(())
+
+        if self.version < ClusterVersion::THIRD || !self.may_have_failed(store, id)? {
+            return Ok(());
+        }
+        let stale = match self.recall(store, RequestScope::Revived, RequestId(id.0))? {
+            EarlierRequest::Answered(answer) => Some(answer.at),
+            EarlierRequest::TooOld(at) => Some(at),
+            EarlierRequest::Unknown => None,
+        };
+        self.remember(store, RequestScope::Revived, RequestId(id.0), stale, std::iter::empty(), None)
     }
 
     /// Notes that these open tasks of a queue were purged.
@@ -173,9 +185,11 @@ impl Bucket {
         if version < ClusterVersion::THIRD || state_row(store, id)?.is_some() {
             return Ok(false);
         }
-        Ok(was_skipped(store, id)?
-            || self.predates_unrecorded_restore(store, id.counter())?
-            || self.may_have_failed(store, id)?)
+        if was_skipped(store, id)? || self.predates_unrecorded_restore(store, id.counter())? {
+            return Ok(true);
+        }
+        let revival = || self.recall(store, RequestScope::Revived, RequestId(id.0));
+        Ok(self.may_have_failed(store, id)? && !matches!(revival()?, EarlierRequest::Answered(_)))
     }
 
     /// Returns whether a task may have finished in this bucket without success, however long ago.
@@ -218,7 +232,8 @@ impl Bucket {
                 | RequestScope::Opened
                 | RequestScope::DeduplicationReset
                 | RequestScope::DroppedPart
-                | RequestScope::Withdrawn => {}
+                | RequestScope::Withdrawn
+                | RequestScope::Revived => {}
             }
         }
 

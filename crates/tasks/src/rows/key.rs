@@ -79,6 +79,9 @@ pub(crate) enum RequestScope {
     DroppedPart = 9,
     /// The request has withdrawn rows from a hand-over. Needs cluster version 3.
     Withdrawn = 10,
+    /// Not a request: the id is that of a task that was imported after its failure had been summarized. Needs cluster
+    /// version 3.
+    Revived = 11,
 }
 
 /// Builds a storage key of fixed length from its parts.
@@ -509,6 +512,7 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, RequestSc
         [8] => RequestScope::DeduplicationReset,
         [9] => RequestScope::DroppedPart,
         [10] => RequestScope::Withdrawn,
+        [11] => RequestScope::Revived,
         _ => return Err(MalformedBytes("unknown request scope")),
     };
     Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))
