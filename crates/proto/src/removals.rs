@@ -113,14 +113,22 @@ impl DependentGraph {
         self.with_predecessors(guarded.flat_map(|(_, dependencies)| dependencies).cloned().collect())
     }
 
-    /// Takes those of `tasks` that can be removed now without letting a dependent run that `must_not_run`.
+    /// Takes those of `tasks` that can be removed now without letting a dependent run that `must_not_run`. If that is
+    /// not all of them, dependents go first. The other tasks then stay together, and an undo keeps their order.
     pub fn take_layer(
         &self,
         tasks: &mut Vec<PlannedTask>,
         must_not_run: impl Fn(&str) -> bool,
     ) -> Vec<PlannedTask> {
         let needed = self.releasers(must_not_run);
-        tasks.extract_if(.., |task| !needed.contains(&task.id)).collect()
+        let is_free = |task: &PlannedTask| !needed.contains(&task.id);
+        let is_dependent = |task: &PlannedTask| {
+            self.released_by.contains_key(&task.id) || self.predecessors.contains_key(&task.id)
+        };
+
+        let takes_only_dependents =
+            !tasks.iter().all(is_free) && tasks.iter().any(|task| is_free(task) && is_dependent(task));
+        tasks.extract_if(.., |task| is_free(task) && (is_dependent(task) || !takes_only_dependents)).collect()
     }
 }
 
@@ -133,4 +141,29 @@ fn reachable(edges: &Edges, mut next: Vec<String>) -> BTreeSet<String> {
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layers_keep_the_order_of_the_tasks_that_depend_on_nothing() {
+        let ids = ["cleanup", "step 1", "step 2"].map(str::to_owned);
+        let mut graph = DependentGraph::of(ids.clone());
+        let cleanup = Follower {
+            id: ids[0].clone(),
+            waits_for: ids[1].clone(),
+            runs_after_failure: true,
+            ..Follower::default()
+        };
+        graph.add(ListFollowersResponse { followers: vec![cleanup], ..Default::default() });
+
+        let mut tasks = Vec::from(ids.map(|id| PlannedTask { id, ..PlannedTask::default() }));
+        let mut take = |is_cleanup_left| {
+            Vec::from_iter(graph.take_layer(&mut tasks, |_| is_cleanup_left).into_iter().map(|task| task.id))
+        };
+        assert_eq!(take(true), ["cleanup"]);
+        assert_eq!(take(false), ["step 1", "step 2"]);
+    }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use z4_proto::v1::{self, Matched, PurgeState};
 use z4_service::{RedriveRate, Verb};
 use z4_types::values::{parse_rate, rate_in_words, rate_text};
-use z4_types::{DurationMs, Failure, Millis, TaskId, reason};
+use z4_types::{DurationMs, Failure, Millis, reason};
 
 use super::{Question, cluster, form, removal};
 use crate::formatting::{QuotedCommand, count, roughly, things};
@@ -123,6 +123,7 @@ impl BulkAction {
         let link =
             visit.here("page", "").with("counted", "").with("total", total).with("before", offer.before);
         let link = link.with("etag_max", offer.etag_max);
+        let link = if self.removes() { link.with("asked_at", visit.clock.now.0) } else { link };
         let link = link.with("shown", if self == Self::Purge { purged(visit).0 } else { "" });
         let form = form(link, &format!("{verb} {tasks}"), fields, offer.about, &self.command(visit));
         let form = if self.removes() { form.dangerous() } else { form };
@@ -247,10 +248,8 @@ impl BulkAction {
     ) -> Result<v1::SearchTasksResponse, Failure> {
         let request = v1::SearchTasksRequest { filter: self.narrowed(filter), page_size: PIECE, page_token };
         let mut found = visit.insights().search_tasks(request).await.answer()?;
-        // An id from the future is older than a change of the clock.
-        let since = before.saturating_add(1)..=visit.session.service().handle().wall().0;
         let is_new = |task: &v1::Task| {
-            task.id.parse::<TaskId>().is_ok_and(|id| since.contains(&id.created_at().0))
+            removal::is_created_after(visit, before, &task.id)
                 || removal::is_imported_later(visit, &task.etag)
         };
         found.tasks.retain(|task| before == 0 || !is_new(task));

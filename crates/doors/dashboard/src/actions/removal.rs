@@ -2,7 +2,9 @@
 //!
 //! The question fixes a bound, `before`, and both its download and its button pass that on. So tasks that are pushed
 //! later are neither in the file nor removed. Imported tasks keep their old ids, as in a queue that was deleted and
-//! restored. But their etags grow with the time of the import, so a second bound, `etag_max`, leaves them out.
+//! restored. But their etags grow with the time of the import, so a second bound, `etag_max`, leaves them out. A task
+//! that has got a dependent since the time of the question, `asked_at`, stays too, because the dependent would go with
+//! it.
 //!
 //! # Caveats
 //! - The host keeps nothing between the download and the click. A task that changes in between is removed if it matches
@@ -174,7 +176,10 @@ async fn remove_page(
         }
     }
 
-    let mut skipped = 0;
+    let asked_at = visit.get("asked_at").parse().unwrap_or(u64::MAX);
+    let new_dependents = graph.cancelled.keys().filter(|id| is_created_after(visit, asked_at, id));
+    let spared = graph.with_predecessors(new_dependents.cloned().collect());
+    let mut skipped = tasks.extract_if(.., |task| spared.contains(&task.id)).count();
     loop {
         let layer = graph.take_layer(&mut tasks, |id| remaining.contains(id));
         if layer.is_empty() {
@@ -317,6 +322,13 @@ async fn plan_of(
 /// Returns whether a task with this etag was imported after the question was shown.
 pub(super) fn is_imported_later(visit: &PageRequest, etag: &str) -> bool {
     visit.get("etag_max").parse().is_ok_and(|max| etag_number(etag) > max)
+}
+
+/// Returns whether a task was created after a wall time.
+pub(super) fn is_created_after(visit: &PageRequest, time: u64, id: &str) -> bool {
+    let Ok(id) = id.parse::<TaskId>() else { return false };
+    // An id from the future is older than a change of the clock.
+    time < id.created_at().0 && id.created_at() <= visit.session.service().handle().wall()
 }
 
 fn etag_number(etag: &str) -> u64 {

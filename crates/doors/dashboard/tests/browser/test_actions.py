@@ -10,7 +10,7 @@ from typing import Callable
 
 import pytest
 from cases import Case, prepare, prepare_in_all_queues
-from clusters import Cluster
+from clusters import Cluster, environment, program, running
 from playwright.sync_api import Page, expect
 from servers import until
 from visitors import ACTIONS, ACTIONS_IN_ORDER, command, link, main, offer, request, rows, submit, title
@@ -161,7 +161,7 @@ def test_the_offered_file_undoes_it(page: Page, cluster: Cluster, tmp_path: Path
 @pytest.mark.parametrize("action", ["purge-queue", "cancel-tasks", "cancel-everywhere"])
 def test_a_removal_releases_none_of_its_own_tasks(page: Page, cluster: Cluster, action: str) -> None:
     client, queue, metadata = cluster.client, f"chained/{action}", {"chained": action}
-    first = client.push(queue, "first", metadata=metadata)
+    first = client.push(queue, "first", metadata=metadata, delay=3_600)
     second = client.push(queue, "second", metadata=metadata, after=[first], on_failure="run", delay=3_600)
     # A plan has 5,000 tasks on each page, by date. These come between the two dependents.
     client.push_many(queue, [NewTask("other", metadata=metadata, after=[first], delay=1_800)] * 5_000)
@@ -174,10 +174,23 @@ def test_a_removal_releases_none_of_its_own_tasks(page: Page, cluster: Cluster, 
         "cancel-everywhere": link("cancel-tasks", filter=matching),
     }
     page.goto(cluster.url + links[action])
-    submit(page).click()
-    expect(main(page)).to_contain_text("ed 5,003 tasks.")
+    with running(program("z4t"), "-t", cluster.hosts[0].address, "-q", queue, "consume", env=environment()):
+        until(lambda: len(client.consumers(queue)) == 1, "the worker")
+        submit(page).click()
+        expect(main(page)).to_contain_text("ed 5,003 tasks.")
+    assert client.queue_stats(queue).deliveries_total == 0
     until(lambda: client.get(outside).state == "due", "the release of the task that was not selected")
     assert list(client.tasks(queue)) == []
+
+
+def test_a_task_that_has_got_a_dependent_since_the_question_stays(page: Page, cluster: Cluster, queue: str) -> None:
+    client = cluster.client
+    first, _ = client.push_many(queue, ["needed", "not needed"])
+    page.goto(cluster.url + link("purge-queue", queue=queue))
+    dependent = client.push(queue + "/next", "in no preview and no file", after=[first])
+    submit(page).click()
+    expect(main(page)).to_contain_text("Purged 1 task.")
+    assert [client.get(id).state for id in (first, dependent)] == ["due", "blocked"]
 
 
 def test_the_offered_file_marks_a_task_in_transit(page: Page, cluster: Cluster, queue: str) -> None:
