@@ -187,7 +187,8 @@ Examples:
   z4t task update $(z4t task push shop/mail 'hello' --delay 5m) --delay 2h
   z4t task update shop/mail --filter 'metadata.customer = c7' --priority 10
 
-A leased task cannot be changed; if you try, z4t exits with 4.")]
+A leased task cannot be changed; if you try, z4t exits with 4. --filter changes only tasks that
+are scheduled or due, so name blocked or dead tasks by ID.")]
     Update(Box<Update>),
 
     /// Cancel tasks, even if a worker has leased them
