@@ -172,12 +172,18 @@ impl<'r> RecoveryEvidence<'r> {
             return None;
         };
 
+        // Such a learner may still be sending us its entries.
+        if self.learners_ahead().any(|answer| answer.repeats < SAME_ANSWERS) {
+            return None;
+        }
+
         // We may have confirmed any entry that somebody has, even one behind a hole.
         let reach = self.highest(|report| report.reach);
 
         // If entries are missing everywhere, only the new term of a rescue is good enough. A single voter commits
         // whatever it writes, so it must be sure of its end.
-        let may_have_lost_only_copy = self.is_alone() && !self.own.has_end;
+        let may_have_lost_only_copy =
+            self.is_alone() && !self.own.has_end || self.learners_ahead().next().is_some();
         let is_complete = self.covers_commit(reach) && !may_have_lost_only_copy;
         let least_log = if is_complete { reach } else { LogPosition::start_of(term.next()) };
         Some(RejoinConditions { abstain_through, least_log })
@@ -248,6 +254,17 @@ impl<'r> RecoveryEvidence<'r> {
 
     fn covers_commit(&self, end: LogPosition) -> bool {
         end.index >= self.highest(|report| report.commit)
+    }
+
+    /// Returns the learners that prove that a single voter has lost committed entries. A log from before a rescue can
+    /// be longer too, but it ends in an earlier term.
+    fn learners_ahead(&self) -> impl Iterator<Item = &Answer> {
+        let own = self.own.reach;
+        let learners =
+            self.others.0.iter().filter(|(id, _)| self.is_alone() && self.members.is_learner(**id));
+        learners
+            .map(|(_, answer)| answer)
+            .filter(move |answer| answer.report.commit > own.index && answer.report.end > own)
     }
 
     fn highest<T: Ord>(&self, of: impl Fn(&LogReport) -> T) -> T {

@@ -180,7 +180,7 @@ fn open_log(
     let check = |log: &RecoveredLog| log_check::check(records, metas, log);
     let open = || Wal::open_checked(Arc::clone(disk), wal_config(config), &floor, check);
     let damage = match (!Wal::is_set_aside(&**disk, &dir)?).then(open) {
-        Some(Ok(_)) if config.has_copied_log => {
+        None | Some(Ok(_)) if config.has_copied_log => {
             tracing::info!(
                 "the log is a copy, so this host compares it with the other voters' logs before it votes"
             );
@@ -200,7 +200,8 @@ fn open_log(
     )?;
     driver.log_set_aside(damage);
     if config.has_copied_log {
-        driver.mark_log_as_copy();
+        Wal::mark_as_copy(&**disk, &dir)?;
+        driver.mark_log_as_copy(config.assume_moved);
     }
     let (wal, recovered) = Wal::open(Arc::clone(disk), wal_config(config), &floor)?;
     Ok((wal, recovered, salvaged))

@@ -55,7 +55,7 @@ struct Candidate {
     identity: HostIdentity,
     previous: StartRecord,
     files: FileHistory,
-    /// Whether the files were copied, and no host has run from them since.
+    /// Whether the files or only the log were copied, and no host has run from them since.
     is_new_copy: bool,
     /// The other members. Empty if nothing has changed that they would have to confirm.
     members: Vec<HostRecord>,
@@ -85,10 +85,10 @@ impl Config {
             *self = on_disk(self, fork::prepare).await?;
             on_disk(self, forget_copied_newcomer).await?;
 
-            self.has_copied_log = on_disk(self, may_have_outdated_log).await?;
+            self.has_copied_log = on_disk(self, is_recovering_copy).await?;
             let Some(candidate) = on_disk(self, Candidate::read).await? else { return Ok(()) };
             let evidence = candidate.investigate(self, listener).await;
-            self.has_copied_files = candidate.files == FileHistory::Copied;
+            self.has_copied_files = candidate.files == FileHistory::Copied || candidate.is_new_copy;
             self.has_copied_log |= candidate.is_new_copy && evidence.has_peers;
             let verdict = evidence.verdict(&candidate.previous.address, self.assume_moved);
 
@@ -136,16 +136,19 @@ impl Candidate {
         let Some(identity) = member_identity(config) else { return Ok(None) };
         let record = StartRecord::read(config)?;
         let files = record.as_ref().map_or(FileHistory::Unknown, |record| record.file_history(config));
-        if files == FileHistory::Same {
+        // A restore can replace the log and leave `STARTED` alone.
+        let has_other_log = record.as_ref().is_some_and(|record| record.has_other_log(config));
+        if files == FileHistory::Same && !has_other_log {
             return Ok(None);
         }
 
-        let is_new_copy = files == FileHistory::Copied
-            && !record.as_ref().is_some_and(|record| record.has_run_on_hold(config));
+        let has_run_on_hold = record.as_ref().is_some_and(|record| record.has_run_on_hold(config));
+        let is_new_copy = has_other_log || files == FileHistory::Copied && !has_run_on_hold;
 
         // This is the usual case after a reboot, so it does not open the data.
-        let is_unchanged =
-            |record: &StartRecord| record.address == config.advertise && files != FileHistory::Copied;
+        let is_unchanged = |record: &StartRecord| {
+            record.address == config.advertise && files != FileHistory::Copied && !has_other_log
+        };
         if let Some(previous) = record.clone().filter(is_unchanged) {
             return Ok(Some(Self {
                 identity,
@@ -379,24 +382,18 @@ fn member_identity(config: &Config) -> Option<HostIdentity> {
     found.is_member().then_some(found)
 }
 
-/// Returns whether the log may be older than the last run, whatever the file `STARTED` says about itself. Only a host
-/// with peers can do anything about that.
-fn may_have_outdated_log(config: &Config) -> Result<bool, BootError> {
-    if member_identity(config).is_none() {
-        return Ok(false);
-    }
-    let was_replaced = StartRecord::read(config)?.is_some_and(|record| record.has_other_log(config));
-    // The last start may have been that of a copy, which has not caught up.
-    let is_set_aside =
-        Wal::is_set_aside(&*config.disk, &crate::boot::wal_config(config).dir).unwrap_or(false);
-    Ok((was_replaced || is_set_aside) && read_data(config)?.0.members().any(|host| host.id != config.host))
+/// Returns whether an earlier start has set a copied log aside, and the host has not caught up since.
+fn is_recovering_copy(config: &Config) -> Result<bool, BootError> {
+    // The start reports what is wrong with the directories.
+    Ok(Wal::is_marked_as_copy(&*config.disk, &crate::boot::wal_config(config).dir).unwrap_or(false))
 }
 
 /// Gives copied directories that belong to no cluster a new instance id. The original may have joined a cluster since.
 /// With its instance id, the copy would get the original's replicas, and vote without their logs.
 fn forget_copied_newcomer(config: &Config) -> Result<(), BootError> {
-    let is_copied =
-        StartRecord::read(config)?.is_some_and(|record| record.file_history(config) == FileHistory::Copied);
+    let is_copied = StartRecord::read(config)?.is_some_and(|record| {
+        record.file_history(config) == FileHistory::Copied || record.has_other_log(config)
+    });
     let is_newcomer = |dir| {
         let found = identity::read(&*config.disk, dir);
         matches!(found, Ok(Some(found)) if found.host == config.host && !found.is_member())

@@ -10,6 +10,7 @@
 //! # Invariants
 //! - While the file `DAMAGED` exists, every start sets the log aside again. So a crash cannot end a replica's doubt.
 //! - That file says which shards may have lost their last entries. So a restart does not put other shards in doubt.
+//! - The file `COPIED` beside it says that the log was a copy. It lasts as long as the segments that were set aside.
 //!
 //! Sources: ADR-0037.
 
@@ -27,6 +28,7 @@ use crate::sync_mark::{self, SyncMark, read_words, write_words};
 use crate::{Config, Error, Reader, Wal};
 
 const MARKER: &str = "DAMAGED";
+const COPY_MARKER: &str = "COPIED";
 const ASIDE: &str = "damaged";
 /// How many bytes the scrub reads between two pauses.
 const SCRUB_BYTES: usize = 256 << 10;
@@ -163,6 +165,24 @@ impl Wal {
     /// `Internal` for any error of the system.
     pub fn is_set_aside(disk: &dyn Disk, dir: &Path) -> Result<bool, Error> {
         disk.exists(&dir.join(MARKER)).map_err(io_error("list", dir))
+    }
+
+    /// Records that the log in `dir`, which has just been set aside, was a copy.
+    ///
+    /// # Errors
+    /// `Internal` for any error of the system.
+    pub fn mark_as_copy(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
+        let created = disk.open(&dir.join(COPY_MARKER), OpenMode::CreateOrOpen);
+        created.and_then(|_| disk.sync_dir(dir)).map_err(io_error("mark", dir))
+    }
+
+    /// Returns whether a copied log in `dir` is still set aside.
+    ///
+    /// # Errors
+    /// `Internal` for any error of the system.
+    pub fn is_marked_as_copy(disk: &dyn Disk, dir: &Path) -> Result<bool, Error> {
+        Ok(Self::is_set_aside(disk, dir)?
+            && disk.exists(&dir.join(COPY_MARKER)).map_err(io_error("list", dir))?)
     }
 
     /// Returns the [birth stamp](z4_env::FileOrigin::birth_stamp) of the log in `dir`. It changes when the log is
@@ -349,7 +369,7 @@ fn sequences(disk: &dyn Disk, dir: &Path, extension: &str) -> Result<Vec<u64>, E
 pub(crate) fn remove_aside(disk: &dyn Disk, dir: &Path) -> std::io::Result<()> {
     disk.list(dir)?
         .iter()
-        .filter(|name| parse_name(name, ASIDE).is_some())
+        .filter(|name| *name == COPY_MARKER || parse_name(name, ASIDE).is_some())
         .try_for_each(|name| disk.remove(&dir.join(name)))
 }
 

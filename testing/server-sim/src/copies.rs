@@ -33,6 +33,7 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     copy_from_before_replica,
     copy_of_former_sole_voter,
     new_disk_of_sole_voter,
+    new_disk_beside_stopped_learner,
     fork_without_witness,
     copies_after_shrinking,
     copies_after_growing,
@@ -124,11 +125,7 @@ async fn old_copy_beside_failed_host(run: &ScenarioContext) {
     cluster.must("push", ADMIN, call!(|call| call.tasks().push(queue("mail"), None, &tasks).await)).await;
     dissolve(&cluster);
 
-    if one_in(2) {
-        restored.copy_files_from(&old);
-    } else {
-        restored.restore_changed_files_from(&old);
-    }
+    restore(&restored, &old);
     behind.start();
     sleep(millis(0..3_000)).await;
     restored.start();
@@ -215,12 +212,7 @@ async fn copy_of_former_sole_voter(run: &ScenarioContext) {
     let shard = create_shard_on(&cluster, &restored).await;
     let old = MemoryDisk::copy(&restored.disk.borrow(), random());
 
-    let placement = PlacementRules { voters: Some(3), ..PlacementRules::default() };
-    let grow: &Call<'_, _> = call!(|call| {
-        call.cluster().operate(RegistryCommand::UpdateShard { shard, placement: placement.clone() }).await
-    });
-    cluster.must("add voters", ADMIN, grow).await;
-    cluster.wait_until_settled().await;
+    place(&cluster, shard, PlacementRules { voters: Some(3), ..PlacementRules::default() }).await;
     cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
     dissolve(&cluster);
 
@@ -252,6 +244,33 @@ async fn new_disk_of_sole_voter(run: &ScenarioContext) {
     cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
     cluster.wait_until_settled().await;
     dissolve(&cluster);
+}
+
+/// The only voter gets a new disk while a learner is down. That takes the operator's word, but no rescue.
+async fn new_disk_beside_stopped_learner(run: &ScenarioContext) {
+    let cluster = form(run, 5).await;
+    let moved = cluster.any_server();
+    let learner = cluster.others(&moved).remove(0);
+    let shard = create_shard_on(&cluster, &moved).await;
+    let pinned = [(moved.id.clone(), ReplicaRole::Voter), (learner.id.clone(), ReplicaRole::Learner)].into();
+    place(&cluster, shard, PlacementRules { voters: Some(1), pinned, ..PlacementRules::default() }).await;
+
+    learner.kill();
+    moved.stop().await;
+    replace_with_copy(&moved);
+    moved.config.borrow_mut().assume_moved = true;
+    moved.start();
+    cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    dissolve(&cluster);
+}
+
+async fn place(cluster: &Cluster, shard: ShardId, placement: PlacementRules) {
+    let update: &Call<'_, _> = call!(|call| call
+        .cluster()
+        .operate(RegistryCommand::UpdateShard { shard, placement: placement.clone() })
+        .await);
+    cluster.must("place a shard", ADMIN, update).await;
+    cluster.wait_until_settled().await;
 }
 
 /// Creates a counter whose only voter is on `server`.
@@ -371,13 +390,13 @@ async fn copy_from_before_growth(run: &ScenarioContext) {
     let cluster = form_new(run, 1).await;
     let first = cluster.any_server();
     first.stop().await;
-    let old = MemoryDisk::copy(&first.disk.borrow(), random());
     first.start();
     cluster.wait_until_settled().await;
+    let old = MemoryDisk::copy(&first.disk.borrow(), random());
     grow(&cluster).await;
 
     first.stop().await;
-    first.copy_files_from(&old);
+    restore(&first, &old);
     first.config.borrow_mut().assume_moved = one_in(2);
     first.may_exit.set(true);
 
@@ -469,6 +488,15 @@ fn start_copies(cluster: &Cluster) {
         replace_with_copy(&server);
         server.config.borrow_mut().assume_moved = true;
         server.start();
+    }
+}
+
+/// Restores a backup of the server's last run, with or without the files that have not changed since.
+fn restore(server: &Server, backup: &MemoryDisk) {
+    if one_in(2) {
+        server.copy_files_from(backup);
+    } else {
+        server.restore_changed_files_from(backup);
     }
 }
 

@@ -30,6 +30,7 @@ fn parse(voters: &[u64], line: &str) -> (u64, LogReport) {
             ("applied", index) => report.members_at = Index(number(index)),
             ("voters", ids) => report.members.voters = ids.split(',').map(number).collect(),
             ("outgoing", ids) => report.members.voters_outgoing = ids.split(',').map(number).collect(),
+            ("learners", ids) => report.members.learners = ids.split(',').map(number).collect(),
             ("leader", _) => report.is_leader = true,
             ("doubt", _) => report.is_in_doubt = true,
             ("cut", _) => report.has_end = false,
@@ -77,6 +78,16 @@ fn of_three_voters_both_others_must_answer() {
 #[test]
 fn a_forgotten_entry_is_required_of_every_candidate() {
     check(THREE, &["1 end=2:6 doubt cut", "2 end=2:7", "3 end=2:6"], "term 2, require 2:7, settle for 2:7");
+}
+
+#[test]
+fn a_single_voter_does_not_lead_without_entries_that_a_learner_knows_to_be_committed() {
+    let own = "1 end=2:6 commit=6 learners=2 applied=6 doubt";
+    check(&[1], &[own, "2 end=2:6 commit=6"], "term 2, require 2:6, recovered");
+    check(&[1], &[own, "2 end=2:9 commit=9"], "term 2, require 3:0, lost after 2:6");
+
+    // These entries were given up by a rescue.
+    check(&[1], &[own, "2 end=1:9 commit=9"], "term 2, require 2:6, recovered");
 }
 
 #[test]

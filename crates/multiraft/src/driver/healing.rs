@@ -31,10 +31,26 @@ pub(super) struct HealingState {
     /// Set while a damaged log is kept: how many more batches must be written, once no replica is in doubt.
     pub(super) aside: Option<u8>,
     was_log_damaged: bool,
-    provenance: LogProvenance,
+    /// Whether the routes may be as old as a copied log.
+    has_old_routes: bool,
+    /// Whether the log is a copy, and no operator has said that it is current.
+    may_be_old_copy: bool,
     incidents: VecDeque<DamageIncident>,
     /// How many incidents of each kind there have been.
     counts: [u64; 3],
+}
+
+impl HealingState {
+    fn provenance(&self, shard: ShardId) -> LogProvenance {
+        // Newer routes come from the registry, so it cannot wait for them. Every member has a replica of it.
+        if self.has_old_routes && shard != ShardId(0) {
+            LogProvenance::CopyWithOldRoutes
+        } else if self.may_be_old_copy {
+            LogProvenance::Copy
+        } else {
+            LogProvenance::Original
+        }
+    }
 }
 
 impl<M: StateMachine> Driver<M> {
@@ -49,17 +65,17 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Tells the driver that the log that was set aside is a copy. The routes that come from it may be outdated, and
-    /// the host may lack replicas. So the log stays set aside until [`Driver::confirm_routes`].
-    pub fn mark_log_as_copy(&mut self) {
+    /// the host may lack replicas. So the log stays set aside until [`Driver::confirm_routes`]. Unless an
+    /// operator has said that the copy `is_current`, the only voter of a shard also waits for all its learners.
+    pub fn mark_log_as_copy(&mut self, is_current: bool) {
         assert!(self.healing.aside.is_some(), "a copied log is set aside first");
-        self.healing.provenance = LogProvenance::CopyWithOldRoutes;
+        self.healing.has_old_routes = true;
+        self.healing.may_be_old_copy = !is_current;
     }
 
     /// Tells the driver that its replicas and routes are those of a registry that is newer than the start.
     pub fn confirm_routes(&mut self) {
-        if self.healing.provenance == LogProvenance::CopyWithOldRoutes {
-            self.healing.provenance = LogProvenance::Copy;
-        }
+        self.healing.has_old_routes = false;
     }
 
     /// Logs an incident, counts it, and keeps it for [`Driver::take_incident`].
@@ -136,17 +152,12 @@ impl<M: StateMachine> Driver<M> {
     /// Called once after every tick.
     pub(super) fn tick_healing(&mut self) -> Result<(), ReplicaFault> {
         self.look_for_damage();
-        let mut is_in_doubt = self.healing.provenance == LogProvenance::CopyWithOldRoutes;
+        let mut is_in_doubt = self.healing.has_old_routes;
         for shard in std::mem::take(&mut self.healing.shards) {
             let Some(local) = self.replicas.get_mut(&shard) else { continue };
             is_in_doubt |= local.health.is_in_doubt();
             let others = self.post.replicas(shard).filter(|id| *id != local.consensus.replica()).count();
-            let provenance = match self.healing.provenance {
-                // Newer routes come from the registry, so it cannot wait for them. Every member has a replica of it.
-                LogProvenance::CopyWithOldRoutes if shard == ShardId(0) => LogProvenance::Copy,
-                provenance => provenance,
-            };
-            local.tick_health(others, provenance, self.peers.is_receiving(shard))?;
+            local.tick_health(others, self.healing.provenance(shard), self.peers.is_receiving(shard))?;
             self.heal(shard);
         }
         let is_written = !self.is_writing() && self.collected.records.is_empty();

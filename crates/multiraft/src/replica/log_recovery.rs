@@ -39,7 +39,7 @@ const UNREACHABLE: LogPosition = LogPosition::start_of(Term(u64::MAX));
 /// Where the host's log comes from. This decides whether a replica may believe that it is the only voter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum LogProvenance {
-    /// It is the log that the host has last written.
+    /// It is the log that the host has last written, or an operator has said so.
     #[default]
     Original,
     /// It is a copy, and the shard may have replicas that we have no route to.
@@ -67,8 +67,9 @@ impl LogRecovery {
         match self.is_informed {
             true => "it has lost a part of its log, and is fetching that part from the other replicas",
             false if self.is_alone => {
-                "its log is a copy, and it does not lead until the registry and the other replicas have confirmed \
-                 that it is still the only voter"
+                "its log may be an old copy, so it does not lead until the registry and all other replicas have \
+                 answered; start the hosts that are down, or, if the files are current, restart this host once with \
+                 Z4_ASSUME_MOVED=true"
             }
             false => {
                 "it may have lost a part of its log, and does not vote until the other voters have answered"
