@@ -34,6 +34,7 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     copy_of_former_sole_voter,
     new_disk_of_sole_voter,
     new_disk_beside_stopped_learner,
+    old_copy_beside_learner,
     fork_without_witness,
     copies_after_shrinking,
     copies_after_growing,
@@ -261,6 +262,28 @@ async fn new_disk_beside_stopped_learner(run: &ScenarioContext) {
     moved.config.borrow_mut().assume_moved = true;
     moved.start();
     cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    dissolve(&cluster);
+}
+
+/// The only voter starts from an old copy, and gets the later entries back from a learner.
+async fn old_copy_beside_learner(run: &ScenarioContext) {
+    let (cluster, [restored, learner, _]) = three_hosts(run).await;
+    let shard = create_shard_on(&cluster, &restored).await;
+    let pinned =
+        [(restored.id.clone(), ReplicaRole::Voter), (learner.id.clone(), ReplicaRole::Learner)].into();
+    place(&cluster, shard, PlacementRules { voters: Some(1), pinned, ..PlacementRules::default() }).await;
+    cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    sleep(REACTION_MAX).await;
+    let old = MemoryDisk::copy(&restored.disk.borrow(), random());
+    cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    sleep(REACTION_MAX).await;
+
+    restored.kill();
+    restore(&restored, &old);
+    restored.start();
+    cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
+    cluster.wait_until_settled().await;
+    cluster.verify_replicas().await;
     dissolve(&cluster);
 }
 

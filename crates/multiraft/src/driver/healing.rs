@@ -21,6 +21,10 @@ const INCIDENTS_MAX: usize = 256;
 /// What has been collected for the log is on disk after this many batches.
 const BATCHES_AHEAD: u8 = 2;
 
+/// For how long a sole voter waits for the registry if an operator has said that its copied log is current. That
+/// covers an election, so running hosts can still prove the operator wrong.
+const ROUTES_WAIT_TICKS: u32 = 100;
+
 #[derive(Default)]
 pub(super) struct HealingState {
     /// The shards whose replicas are healing, or help another one to.
@@ -31,8 +35,8 @@ pub(super) struct HealingState {
     /// Set while a damaged log is kept: how many more batches must be written, once no replica is in doubt.
     pub(super) aside: Option<u8>,
     was_log_damaged: bool,
-    /// Whether the routes may be as old as a copied log.
-    has_old_routes: bool,
+    /// Set while the routes may be as old as a copied log: how many ticks have passed since the start.
+    old_routes_ticks: Option<u32>,
     /// Whether the log is a copy, and no operator has said that it is current.
     may_be_old_copy: bool,
     incidents: VecDeque<DamageIncident>,
@@ -43,7 +47,9 @@ pub(super) struct HealingState {
 impl HealingState {
     fn provenance(&self, shard: ShardId) -> LogProvenance {
         // Newer routes come from the registry, so it cannot wait for them. Every member has a replica of it.
-        if self.has_old_routes && shard != ShardId(0) {
+        let awaits_routes =
+            self.old_routes_ticks.is_some_and(|ticks| self.may_be_old_copy || ticks < ROUTES_WAIT_TICKS);
+        if awaits_routes && shard != ShardId(0) {
             LogProvenance::CopyWithOldRoutes
         } else if self.may_be_old_copy {
             LogProvenance::Copy
@@ -69,13 +75,13 @@ impl<M: StateMachine> Driver<M> {
     /// operator has said that the copy `is_current`, the only voter of a shard also waits for all its learners.
     pub fn mark_log_as_copy(&mut self, is_current: bool) {
         assert!(self.healing.aside.is_some(), "a copied log is set aside first");
-        self.healing.has_old_routes = true;
+        self.healing.old_routes_ticks = Some(0);
         self.healing.may_be_old_copy = !is_current;
     }
 
     /// Tells the driver that its replicas and routes are those of a registry that is newer than the start.
     pub fn confirm_routes(&mut self) {
-        self.healing.has_old_routes = false;
+        self.healing.old_routes_ticks = None;
     }
 
     /// Logs an incident, counts it, and keeps it for [`Driver::take_incident`].
@@ -152,7 +158,8 @@ impl<M: StateMachine> Driver<M> {
     /// Called once after every tick.
     pub(super) fn tick_healing(&mut self) -> Result<(), ReplicaFault> {
         self.look_for_damage();
-        let mut is_in_doubt = self.healing.has_old_routes;
+        self.healing.old_routes_ticks = self.healing.old_routes_ticks.map(|ticks| ticks.saturating_add(1));
+        let mut is_in_doubt = self.healing.old_routes_ticks.is_some();
         for shard in std::mem::take(&mut self.healing.shards) {
             let Some(local) = self.replicas.get_mut(&shard) else { continue };
             is_in_doubt |= local.health.is_in_doubt();

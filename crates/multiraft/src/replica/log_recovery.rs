@@ -186,9 +186,10 @@ impl<M: StateMachine> Replica<M> {
             Some(LogFragment { term_before: at.term, entries })
         };
 
-        // A leader sends the entries anyway. The asker's end may be from a deposed leader, and then our entries
-        // continue only the committed part of its log.
-        let has_leader = self.consensus.leader() != 0;
+        // A leader sends the entries anyway. But a learner never times out, so it may take the asker for its leader.
+        // The asker's end may be from a deposed leader, and then our entries continue only the committed part of its
+        // log.
+        let has_leader = ![0, from].contains(&self.consensus.leader());
         let fragment = if has_leader { None } else { after(end).or_else(|| after(committed)) };
         self.health.send(from, HealingMessage::Log(Box::new(self.log_report()), fragment));
     }
