@@ -6,12 +6,20 @@
 /// Returns the statements of a text, without their semicolons. There is always at least one, which may be empty.
 pub fn split_statements(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(text);
+    // How long the text is from its next word on. Remembering this keeps a run of semicolons from taking quadratic
+    // time.
+    let mut after_next_word = usize::MAX;
     std::iter::from_fn(move || {
         let text = rest?;
         let end = find(text.as_bytes(), |byte| byte == b';').unwrap_or(text.len());
         // What follows the last semicolon is a statement only if it has more than comments.
         let is_word = |byte: u8| byte != b';' && !byte.is_ascii_whitespace();
-        rest = text.get(end + 1..).filter(|rest| find(rest.as_bytes(), is_word).is_some());
+        rest = text.get(end + 1..).and_then(|rest| {
+            if after_next_word > rest.len() {
+                after_next_word = rest.len() - find(rest.as_bytes(), is_word)?;
+            }
+            Some(rest)
+        });
         Some(&text[..end])
     })
 }

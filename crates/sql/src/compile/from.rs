@@ -117,7 +117,7 @@ impl Compiler<'_> {
             TableFactor::NestedJoin { table_with_joins, alias: None } => self.joins(table_with_joins)?,
             other => return refuse(format!("FROM {other}")),
         };
-        self.spend(relation.sql.len() + relation.fields.all.len() * size_of::<Field>())?;
+        self.spend(relation.sql.len() + relation.fields.all.iter().map(Field::bytes).sum::<usize>())?;
         Ok(relation)
     }
 

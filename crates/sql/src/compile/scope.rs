@@ -47,6 +47,11 @@ pub(super) struct Field {
 }
 
 impl Field {
+    /// Returns how much memory a copy of this field takes.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.table.len() + self.name.len() + self.value.sql.len()
+    }
+
     pub(super) fn column(&self) -> Column {
         Column { name: self.name.clone(), ty: self.value.ty }
     }

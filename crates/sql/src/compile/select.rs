@@ -100,6 +100,7 @@ impl Compiler<'_> {
             }
         }
         self.assignments.end_list();
+        self.spend(items.iter().map(Field::bytes).sum())?;
         Ok(items)
     }
 

@@ -134,6 +134,10 @@ fn a_script_is_split_only_at_semicolons_that_end_a_statement() {
         [r#"'\';''a' ";" `;\`"#, " 1--1", " /*!40101 b */"]
     );
     assert_eq!(split("a; 'b;"), ["a", " 'b;"]);
+    assert_eq!(split(";; /* ; */ ;a;;b;;"), ["", "", " /* ; */ ", "a", "", "b"]);
+
+    // In quadratic time, this would take hours.
+    assert_eq!(split_statements(&(";".repeat(1_000_000) + "a")).count(), 1_000_001);
 }
 
 #[test]
@@ -150,4 +154,19 @@ fn what_the_odbc_drivers_need_of_the_catalog() {
 fn trim_removes_spaces_if_it_names_only_a_side() {
     let sql = "SELECT TRIM(LEADING FROM ' a '), TRIM(TRAILING FROM ' a '), TRIM(BOTH FROM ' a ')";
     assert_eq!(Client::new().rows(sql), ["a | a|a"]);
+}
+
+#[test]
+fn copies_of_long_column_names_count_toward_the_size_of_a_statement() {
+    let (name, stars) = ("n".repeat(255), ["*"; 1_000].join(","));
+    let start = format!("WITH a AS (SELECT 1 AS {name})");
+    let tables = Vec::from_iter((0..200).map(|number| format!("w t{number}"))).join(",");
+    let unused = String::from_iter((0..200).map(|number| format!(", w{number} AS (SELECT {stars} FROM a)")));
+    for sql in [
+        format!("{start}, w AS (SELECT {stars} FROM a) SELECT * FROM {tables}"),
+        format!("{start}{unused} SELECT 1"),
+    ] {
+        let error = Client::new().error(&sql);
+        assert!(error.message.contains("too complex"), "{error:?}");
+    }
 }
