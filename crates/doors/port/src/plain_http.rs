@@ -7,6 +7,7 @@
 //! - gRPC methods that are called with JSON: `connect.rs`.
 //! - Metrics and health checks. They have a port of their own, which answers even if this one is busy: `z4-ops`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,8 +39,8 @@ use crate::response::{AnswerBody, FREE_BYTES, ToStatus};
 /// The plain HTTP routes of all APIs on a port.
 pub(crate) struct PlainRoutes {
     pub(crate) routes: Router,
-    /// The paths of the routes that get their requests while they arrive.
-    pub(crate) streams: Vec<String>,
+    /// The routes that get their requests while they arrive, by path.
+    pub(crate) streams: BTreeMap<String, ClaimPurpose>,
     pub(crate) host_names: AllowedHostNames,
     /// How failures are worded for the routes whose paths begin like this.
     pub(crate) statuses: Vec<(&'static str, ToStatus)>,
@@ -56,13 +57,14 @@ impl PlainRoutes {
         let path: Arc<str> = request.uri().path().into();
         let (mut places, mut session) = (None, None);
         let mut is_routed = false;
+        let is_stream = self.streams.contains_key(&*path);
+        let purpose = self.streams.get(&*path).copied().unwrap_or(ClaimPurpose::Other);
         let answer = async {
             if let Err(why) = self.host_names.admit(link.remote(), &request) {
                 return Ok(http_error(&Status::permission_denied(why)));
             }
             let visitor = calls.logins.admit(&link, &mut request).await?;
             session = visitor.session();
-            let is_stream = self.streams.iter().any(|known| **known == *path);
             let taken = places.insert(calls.places(&link, visitor, ClaimPurpose::Other, is_stream)?);
             let budget = calls.budget(taken.claim());
             let answer = while_allowed(session.as_ref(), self.routed(&budget, is_stream, request)).await??;
@@ -91,6 +93,7 @@ impl PlainRoutes {
         end.count(code_of(answer.status()));
         answer.map(|body| {
             AnswerBody::new(Body::new(body), size.is_none(), link, end, places)
+                .of_method(purpose)
                 .with_counted(counted)
                 .until_revoked(session, None)
         })

@@ -66,7 +66,7 @@ pub struct PortBuilder {
     /// The gRPC services of all APIs on the port, by name.
     services: Vec<(&'static str, Arc<dyn GrpcService>)>,
     routes: Router,
-    streams: Vec<String>,
+    streams: BTreeMap<String, ClaimPurpose>,
     host_names: AllowedHostNames,
     exempt: BTreeMap<String, PathRequirement>,
     statuses: Vec<(&'static str, ToStatus)>,
@@ -83,7 +83,7 @@ impl PortBuilder {
             doors: Vec::new(),
             services: Vec::new(),
             routes: Router::new().fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND)),
-            streams: Vec::new(),
+            streams: BTreeMap::new(),
             host_names: AllowedHostNames::default(),
             exempt: BTreeMap::new(),
             statuses: Vec::new(),
@@ -127,7 +127,13 @@ impl PortBuilder {
     /// Lets the routes with these paths read their requests while they arrive, and answer meanwhile. They must limit
     /// what they keep of them.
     pub fn stream_requests(&mut self, paths: impl IntoIterator<Item = String>) {
-        self.streams.extend(paths);
+        self.streams.extend(paths.into_iter().map(|path| (path, ClaimPurpose::Other)));
+    }
+
+    /// Does the same as [`PortBuilder::stream_requests`] for routes that renew leases. They can use the reserves for
+    /// acks.
+    pub fn stream_renewals(&mut self, paths: impl IntoIterator<Item = String>) {
+        self.streams.extend(paths.into_iter().map(|path| (path, ClaimPurpose::Ack)));
     }
 
     /// Lets the gRPC methods or routes with these paths be called without a login. Their requests can have 4 KiB. On a

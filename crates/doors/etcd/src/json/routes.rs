@@ -44,7 +44,8 @@ pub(crate) fn open(port: &mut PortBuilder, store: &Store, hub: &Arc<WatchHub>) {
     let routes = routes(store, hub).layer(DefaultBodyLimit::disable());
     for version in VERSIONS {
         port.add_routes(Router::new().nest(version, routes.clone()));
-        port.stream_requests([WATCH, KEEP_ALIVE].map(|path| format!("{version}{path}")));
+        port.stream_requests([format!("{version}{WATCH}")]);
+        port.stream_renewals([format!("{version}{KEEP_ALIVE}")]);
         port.exempt(PathRequirement::Tls, [format!("{version}{AUTHENTICATE}")]);
         port.word_logins(version, failures::status);
     }
