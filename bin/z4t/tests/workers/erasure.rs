@@ -120,6 +120,8 @@ async fn last_vacuum_seconds(server: &Server) -> Option<u64> {
 async fn an_erased_marker_leaves_the_api_and_the_files_of_all_hosts() {
     // Among so many bystanders, one deleted task causes no merge. Stopping writes them to compressed runs.
     let mut z4 = Cluster::start(3).await;
+    // A replica that is still joining would get the tasks in a snapshot, and never have them in its log.
+    z4.until_replicas_agree().await;
     let payloads = (0..300).map(|number| if number == 150 { MARKER } else { BYSTANDER });
     z4.push_all("backlog", payloads.map(|text| NewTask::new(text.repeat(50)))).await;
     z4.until_replicas_agree().await;
@@ -131,7 +133,8 @@ async fn an_erased_marker_leaves_the_api_and_the_files_of_all_hosts() {
         let kinds = z4.files_with(server, MARKER);
         assert!(
             kinds.contains("compressed runs") && kinds.iter().any(|kind| kind.ends_with("wal")),
-            "{kinds:?}"
+            "{kinds:?}\n{}",
+            server.log()
         );
     }
 
