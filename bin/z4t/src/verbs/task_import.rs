@@ -4,7 +4,8 @@
 //! imported last, when the new numbers are known.
 //!
 //! A host assumes that a missing task has succeeded if it could have issued that ID. That is
-//! true only of its own history. So we refuse a foreign task whose dependency is neither imported nor stored.
+//! true only of its own history. So we refuse a foreign task whose dependency is neither imported nor stored. We also
+//! refuse the dependents of a refused line: a host would take the removal for a failure, and could let them run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read};
@@ -27,6 +28,7 @@ const BATCH_BYTES: usize = 512 << 10;
 const NO_TASKS: &str = "nothing was imported: the input has no tasks; give a file from `z4t task export`";
 const MISSING: &str = "was not imported and is not in this cluster, so its outcome is unknown; import it, or \
     remove it from `after`. If the file comes from this cluster, say so with `z4t task import --life`";
+const REFUSED: &str = "was refused, so this task is not imported either; import both again";
 const IN_TRANSIT: &str = "this task was in transit when its removal was interrupted. If it has not arrived in its \
     destination queue, delete the `?` before it, and import this line again";
 
@@ -48,6 +50,8 @@ pub(super) struct ImportHeader {
     /// `after` and the dependencies that have finished.
     #[serde(default)]
     all_after: Vec<String>,
+    #[serde(default)]
+    runs_after_failure: bool,
     #[serde(default)]
     metadata: BatchLabel,
 }
@@ -86,6 +90,8 @@ pub(super) struct Importer {
     pub(super) is_own_history: bool,
     /// The old ids of the tasks that were imported or are about to be, and of dependencies that the cluster has.
     known: BTreeSet<TaskId>,
+    /// The old ids of the tasks that were refused.
+    refused_tasks: BTreeSet<String>,
     /// The imported members of batches, by queue and batch.
     members: BTreeMap<(String, String), Vec<TaskId>>,
     first_queue: Option<String>,
@@ -201,6 +207,7 @@ impl Importer {
             without_batch: false,
             is_own_history: false,
             known: BTreeSet::new(),
+            refused_tasks: BTreeSet::new(),
             members: BTreeMap::new(),
             first_queue: None,
             batch: (Vec::new(), 0),
@@ -264,11 +271,22 @@ impl Importer {
         self.send().await?;
         for mut line in in_import_order(std::mem::take(&mut self.blocked)) {
             // A host knows only the refusals within one queue, so we must learn those of the previous queue first.
-            if self.is_in_other_queue(&line) {
+            // Nor does it refuse a task that runs after a failure.
+            let may_be_released = line.head.runs_after_failure && {
+                let dependencies = BTreeSet::from_iter(&line.head.after);
+                self.batch.0.iter().any(|unsent| dependencies.contains(&unsent.head.id))
+            };
+            if self.is_in_other_queue(&line) || may_be_released {
                 self.send().await?;
             }
-            if let Some(id) = self.missing_dependency(&line.head).await? {
-                self.refuse(line.number, &format!("dependency {id} {MISSING}"));
+            let problem = match line.head.after.iter().find(|id| self.refused_tasks.contains(*id)) {
+                Some(id) => Some(format!("dependency {id} {REFUSED}")),
+                None => {
+                    self.missing_dependency(&line.head).await?.map(|id| format!("dependency {id} {MISSING}"))
+                }
+            };
+            if let Some(problem) = problem {
+                self.refuse_task(&line, &problem);
                 continue;
             }
 
@@ -408,7 +426,7 @@ impl Importer {
                 if let Some(old) = old {
                     self.known.remove(&old);
                 }
-                self.refuse(line.number, &task.error);
+                self.refuse_task(line, &task.error);
                 continue;
             };
             if let Some(batch) = line.head.open_batch().filter(|_| !task.existed) {
@@ -419,6 +437,11 @@ impl Importer {
         }
         self.progress.at(self.imported, None);
         Ok(())
+    }
+
+    fn refuse_task(&mut self, line: &Line, why: &str) {
+        self.refused_tasks.insert(line.head.id.clone());
+        self.refuse(line.number, why);
     }
 
     fn refuse(&mut self, line: u64, why: &str) {

@@ -127,6 +127,26 @@ grep 'its outcome is unknown' said
 }
 
 #[tokio::test]
+async fn an_undo_that_refuses_a_task_releases_none_of_its_dependents() {
+    // A producer has taken the key of the second task, which is imported in the same call as the third.
+    const UNDO: &str = r#"
+first=$(z4t task push jobs first)
+second=$(z4t task push jobs second --after $first --key backup)
+third=$(z4t task push jobs third --after $second --on-failure run)
+z4t task push jobs fourth --after $third --on-failure run
+z4t queue purge jobs --yes --save undo 2> said
+other=$(z4t task push jobs other --key backup)
+undo="z4t task import undo $(grep -o -e '--life .*' said)"
+[[ $($undo) == '1 task imported, 0 there already, 3 refused' ]]
+
+z4t task cancel $other
+[[ $($undo) == '3 tasks imported, 1 there already, 0 refused' ]]
+test $(z4t task export jobs | grep -c '"state":"blocked"') = 3
+"#;
+    assert_eq!(Cluster::start(1).await.bash(UNDO, ""), Ok(()));
+}
+
+#[tokio::test]
 async fn an_import_refuses_the_dependents_of_a_bad_line() {
     // The target has used the counters of these tasks, so a missing one looks done.
     const IMPORT: &str = r#"

@@ -131,7 +131,7 @@ impl Bucket {
             self.forget_eviction(store, at, RequestId(id.0), scope)?;
         }
 
-        if self.version < ClusterVersion::THIRD || !self.may_have_failed(store, id)? {
+        if self.version < ClusterVersion::THIRD || !self.was_ever_given_up(store, id)? {
             return Ok(());
         }
         let stale = match self.recall(store, RequestScope::Revived, RequestId(id.0))? {
@@ -185,11 +185,18 @@ impl Bucket {
         if version < ClusterVersion::THIRD || state_row(store, id)?.is_some() {
             return Ok(false);
         }
-        if was_skipped(store, id)? || self.predates_unrecorded_restore(store, id.counter())? {
+        let was_skipped = counter_ranges::contains(store, &key::skipped_ids(id.bucket()), id.counter())?;
+        if was_skipped || self.predates_unrecorded_restore(store, id.counter())? {
             return Ok(true);
         }
         let revival = || self.recall(store, RequestScope::Revived, RequestId(id.0));
-        Ok(self.may_have_failed(store, id)? && !matches!(revival()?, EarlierRequest::Answered(_)))
+        Ok(self.was_ever_given_up(store, id)? && !matches!(revival()?, EarlierRequest::Answered(_)))
+    }
+
+    /// Returns whether a task may have failed, or have been refused by an import.
+    fn was_ever_given_up(&self, store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
+        Ok(self.may_have_failed(store, id)?
+            || counter_ranges::contains(store, &key::refused_ids(id.queue()), id.counter())?)
     }
 
     /// Returns whether a task may have finished in this bucket without success, however long ago.
@@ -290,9 +297,4 @@ impl Bucket {
         let ids = RememberedResponse::read(&row)?.ids;
         Ok(ids.first().zip(ids.last()).map(|(first, last)| (first.counter(), last.counter())))
     }
-}
-
-fn was_skipped(store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
-    let is_in = |row: &[u8]| counter_ranges::contains(store, row, id.counter());
-    Ok(is_in(&key::skipped_ids(id.bucket()))? || is_in(&key::refused_ids(id.queue()))?)
 }
