@@ -190,6 +190,8 @@ async fn faults_in_operation(hosts: &mut Hosts, prometheus: &mut Prometheus) -> 
     client.purge_queue("invoices", &[PurgeState::Dead]).await?;
     client.update_queue("uploads", limit(u32::MAX.into())).await?;
     hosts.issue_certificate(0, hosts::CERTIFICATE_DAYS).await?;
+    // Otherwise an alert could end only because its host is not scraped, and come back in a later step.
+    prometheus.expect("the three causes are removed", &[]).await?;
     prometheus.scrape_all_but(Some(hosts.leader_of("mail").await?.1))?;
     prometheus.expect("a leader is missing from Prometheus's targets", &["Z4MetricsIncomplete"]).await?;
     prometheus.scrape_all_but(None)?;
