@@ -35,6 +35,7 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     new_disk_of_sole_voter,
     new_disk_beside_stopped_learner,
     old_copy_beside_learner,
+    rescue_from_before_new_standby,
     fork_without_witness,
     copies_after_shrinking,
     copies_after_growing,
@@ -284,6 +285,30 @@ async fn old_copy_beside_learner(run: &ScenarioContext) {
     cluster.must("add", ADMIN, call!(|call| add(call, shard).await)).await;
     cluster.wait_until_settled().await;
     cluster.verify_replicas().await;
+    dissolve(&cluster);
+}
+
+/// A single host is restored from a copy that doesn't know the standby's new disk, which has the latest tasks.
+async fn rescue_from_before_new_standby(run: &ScenarioContext) {
+    let cluster = form_new(run, 1).await;
+    let restored = cluster.any_server();
+    let standby = cluster.new_server();
+    standby.config.borrow_mut().standby = true;
+    standby.start();
+    sleep(2 * REACTION_MAX).await;
+    let old = MemoryDisk::copy(&restored.disk.borrow(), random());
+    standby.wipe();
+    standby.start();
+    sleep(4 * REACTION_MAX).await;
+
+    restored.kill();
+    restore(&restored, &old);
+    restored.start();
+    sleep(2 * REACTION_MAX).await;
+    let plan: &Call<'_, _> = call!(|call| call.recovery().plan_rescue(&[]).await);
+    let refusal = restored.call("plan", ADMIN, ATTEMPT_TIMEOUT, plan).await.expect_err("P19: it loses data");
+    assert!(refusal.message.contains("has newer data"), "{refusal}");
+    standby.kill();
     dissolve(&cluster);
 }
 

@@ -163,6 +163,10 @@ impl<M: StateMachine> Driver<M> {
         for shard in std::mem::take(&mut self.healing.shards) {
             let Some(local) = self.replicas.get_mut(&shard) else { continue };
             is_in_doubt |= local.health.is_in_doubt();
+            // If the registry lacks committed entries, a copy is not current, whatever an operator has said.
+            self.healing.may_be_old_copy |= shard == ShardId(0)
+                && self.healing.old_routes_ticks.is_some()
+                && local.health.has_lost_entries();
             let others = self.post.replicas(shard).filter(|id| *id != local.consensus.replica()).count();
             local.tick_health(others, self.healing.provenance(shard), self.peers.is_receiving(shard))?;
             self.heal(shard);

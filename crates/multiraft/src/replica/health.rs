@@ -123,6 +123,10 @@ impl Health {
         self.log_recovery.is_some()
     }
 
+    pub(crate) fn has_lost_entries(&self) -> bool {
+        self.log_recovery.as_ref().is_some_and(|recovery| recovery.lost.is_some())
+    }
+
     pub(crate) fn is_damaged(&self) -> bool {
         self.repair.is_some()
     }

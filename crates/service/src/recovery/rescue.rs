@@ -115,7 +115,29 @@ impl RecoveryApi<'_> {
                 "you are connected to host {host}; use -t to choose a surviving host"
             )));
         }
+        self.require_current_registry(lost).await?;
         self.census(lost, &FencedHosts::new()).await
+    }
+
+    /// Refuses if a survivor has a better replica of the registry than all that we know of. A census would overlook
+    /// that host's replicas, and give up their data.
+    async fn require_current_registry(self, lost: &[HostId]) -> Result<(), Failure> {
+        let handle = self.0.handle();
+        let copies =
+            self.collect_copies(lost, &FencedHosts::new()).await?.remove(&ShardId(0)).unwrap_or_default();
+        let next_replica = handle.registry().next_replica;
+        let is_unknown =
+            |copy: &SurvivingReplica| copy.replica >= next_replica && copy.host != handle.identity().host;
+
+        // Of equal logs, a known one wins.
+        match copies.iter().max_by_key(|copy| (copy.end, !is_unknown(copy))).filter(|best| is_unknown(best)) {
+            None => Ok(()),
+            Some(SurvivingReplica { host, .. }) => Err(refusal(format!(
+                "host {host} has newer data than this host knows of, so this host may run from an old copy of its \
+                 files. Use -t to run the rescue on {host}. If that is a standby, stop this host and run \
+                 `z4t rescue takeover` there"
+            ))),
+        }
     }
 
     /// Returns the hosts that are lost if the standby takes over.
