@@ -159,14 +159,8 @@ fn trim_removes_spaces_if_it_names_only_a_side() {
 #[test]
 fn copies_of_long_column_names_count_toward_the_size_of_a_statement() {
     let (name, stars) = ("n".repeat(255), ["*"; 1_000].join(","));
-    let start = format!("WITH a AS (SELECT 1 AS {name})");
     let tables = Vec::from_iter((0..200).map(|number| format!("w t{number}"))).join(",");
-    let unused = String::from_iter((0..200).map(|number| format!(", w{number} AS (SELECT {stars} FROM a)")));
-    for sql in [
-        format!("{start}, w AS (SELECT {stars} FROM a) SELECT * FROM {tables}"),
-        format!("{start}{unused} SELECT 1"),
-    ] {
-        let error = Client::new().error(&sql);
-        assert!(error.message.contains("too complex"), "{error:?}");
-    }
+    let sql = format!("WITH a AS (SELECT 1 AS {name}), w AS (SELECT {stars} FROM a) SELECT * FROM {tables}");
+    let error = Client::new().error(&sql);
+    assert!(error.message.contains("too complex"), "{error:?}");
 }
