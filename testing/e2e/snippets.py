@@ -167,17 +167,21 @@ def build_rust(snippets: list[Snippet], folder: Path, options: argparse.Namespac
         messages = call("cargo", "test", "--no-run", "--quiet", "--message-format=json", cwd=ROOT)
 
     libraries: dict[str, str] = {}
+    # Cargo gives each crate a folder of its own.
+    library_folders: set[Path] = set()
     flags: list[str] = []
     for message in map(json.loads, messages.splitlines()):
         flags += [f"-L{path}" for path in message.get("linked_paths", [])]
         for file in message.get("filenames", []):
+            if file.endswith((".rlib", ".so", ".dylib")):
+                library_folders.add(Path(file).parent)
             # Build scripts use some of the same crates, but not with our optimization level.
             name = message["target"]["name"]
             is_better = name not in libraries or message["profile"]["opt_level"] != "0"
             if file.endswith(".rlib") and name in RUST_CRATES and is_better:
                 libraries[name] = file
     flags += [f"--extern={name}={libraries[name]}" for name in RUST_CRATES]
-    flags.append(f"-Ldependency={Path(libraries['tokio']).parent}")
+    flags += [f"-Ldependency={path}" for path in sorted(library_folders)]
 
     for snippet in snippets:
         (folder / f"{snippet.name}.rs").write_text(RUST_SNIPPET % snippet.code)
