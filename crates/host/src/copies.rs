@@ -55,7 +55,7 @@ struct Candidate {
     identity: HostIdentity,
     previous: StartRecord,
     files: FileHistory,
-    /// Whether the files or only the log were copied, and no host has run from them since.
+    /// Whether this is the first start since the files, or just the log, were copied.
     is_new_copy: bool,
     /// The other members. Empty if nothing has changed that they would have to confirm.
     members: Vec<HostRecord>,

@@ -113,8 +113,8 @@ impl DependentGraph {
         self.with_predecessors(guarded.flat_map(|(_, dependencies)| dependencies).cloned().collect())
     }
 
-    /// Takes those of `tasks` that can be removed now without letting a dependent run that `must_not_run`. If that is
-    /// not all of them, dependents go first. The other tasks then stay together, and an undo keeps their order.
+    /// Takes the next tasks to remove out of `tasks`. Removing them releases no dependent for which `must_not_run`
+    /// returns true. If some tasks have to wait, dependents go first, so that an undo keeps the order of the rest.
     pub fn take_layer(
         &self,
         tasks: &mut Vec<PlannedTask>,

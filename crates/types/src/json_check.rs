@@ -13,9 +13,9 @@ const DEPTH_MAX: usize = 127;
 /// Who will read a value's JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JsonReader {
-    /// The Rust type that has written it. Only what that type cannot read at all is refused.
+    /// The Rust type that wrote it. A value is refused only if that type could not parse it.
     SameType,
-    /// A program in any language. Whatever it could read as another value is refused too.
+    /// A program in any language. A value is also refused if such a program could misread it.
     AnyProgram,
 }
 

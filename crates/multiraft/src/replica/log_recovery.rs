@@ -8,7 +8,7 @@
 //! and, in the registry, on which hosts. The checkpoint may still name replicas that were deleted since.
 //!
 //! A copied log can be so old that it names only this replica as a voter, although others have been promoted since.
-//! Such a replica needs an answer from every other replica, learners included ([`LogProvenance`]).
+//! Such a replica usually needs an answer from every other replica, learners included ([`LogProvenance`]).
 //!
 //! There may be no leader, because all logs have holes. So each answer also brings entries, from the log or its
 //! fragments:
@@ -39,7 +39,7 @@ const UNREACHABLE: LogPosition = LogPosition::start_of(Term(u64::MAX));
 /// Where the host's log comes from. This decides whether a replica may believe that it is the only voter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum LogProvenance {
-    /// It is the log that the host has last written, or an operator has said so.
+    /// It is the host's own log, or a copy that an operator has confirmed as current.
     #[default]
     Original,
     /// It is a copy, and the shard may have replicas that we have no route to.

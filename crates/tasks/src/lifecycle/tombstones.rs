@@ -193,7 +193,7 @@ impl Bucket {
         Ok(self.was_ever_given_up(store, id)? && !matches!(revival()?, EarlierRequest::Answered(_)))
     }
 
-    /// Returns whether a task may have failed, or have been refused by an import.
+    /// Returns whether a task may have failed, or an import may have refused it.
     fn was_ever_given_up(&self, store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
         Ok(self.may_have_failed(store, id)?
             || counter_ranges::contains(store, &key::refused_ids(id.queue()), id.counter())?)

@@ -79,7 +79,7 @@ pub(crate) enum RequestScope {
     DroppedPart = 9,
     /// The request has withdrawn rows from a hand-over. Needs cluster version 3.
     Withdrawn = 10,
-    /// Not a request: the id is that of a task that was imported after its failure had been summarized. Needs cluster
+    /// Not a request: the id is that of an imported task that a summary still lists as failed or refused. Needs cluster
     /// version 3.
     Revived = 11,
 }

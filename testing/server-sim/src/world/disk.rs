@@ -44,7 +44,7 @@ pub struct FaultyDisk {
     pub process: Arc<Process>,
     /// The current fault, if any.
     pub failure: Arc<Mutex<Option<DiskFailure>>>,
-    /// The birth stamp of all files but the log's. It changes when they are copied.
+    /// The birth stamp of all files outside the log. It changes when they are copied.
     pub birth_stamp: u64,
     /// The birth stamp of the log's files.
     pub log_birth_stamp: u64,
