@@ -13,10 +13,14 @@ const FIRST: Duration = Duration::from_millis(20);
 /// The longest wait that we choose ourselves. If the server asks for a longer one, we wait that long.
 const LONGEST: Duration = Duration::from_secs(2);
 
-/// Counts failures in a row and says how long to wait.
-#[derive(Debug, Default)]
-pub(crate) struct Backoff {
-    failures: u32,
+/// The client's pauses between attempts.
+#[derive(Debug)]
+pub(crate) struct Backoff(z4_net::Backoff);
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self(z4_net::Backoff::new(FIRST, LONGEST))
+    }
 }
 
 impl Backoff {
@@ -28,15 +32,13 @@ impl Backoff {
 
     /// Like [`Backoff::next`], but our own wait is never longer than `longest`.
     pub(crate) fn next_within(&mut self, longest: Duration, asked: Option<Duration>) -> Duration {
-        let own = FIRST.saturating_mul(1 << self.failures.min(16)).min(longest).min(LONGEST);
-        self.failures = self.failures.saturating_add(1);
-        let least = asked.unwrap_or_default().max(own / 2);
-        least + Duration::from_nanos(random::below(u64::try_from(least.as_nanos()).unwrap_or(u64::MAX)))
+        let own = self.0.next_pause().min(longest);
+        z4_net::with_jitter(asked.unwrap_or_default().max(own / 2), random::below)
     }
 
     /// Call this after a success: the next wait is the shortest one again.
     pub(crate) fn reset(&mut self) {
-        self.failures = 0;
+        self.0.reset();
     }
 }
 

@@ -39,6 +39,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument as _, Span};
+use z4_net::Backoff;
 use z4_types::{BucketId, Failure, HostId, QueueName, ShardId, cut, panic_message};
 
 /// The default back-off. Its maximum is short, because it delays the recovery from every outage.
@@ -62,8 +63,7 @@ pub struct JobSpec {
     shard: Option<ShardId>,
     bucket: Option<BucketId>,
     queue: Option<QueueName>,
-    pause_min: Duration,
-    pause_max: Duration,
+    backoff: Backoff,
     has_own_warning: bool,
 }
 
@@ -133,8 +133,7 @@ impl JobSpec {
             shard: None,
             bucket: None,
             queue: None,
-            pause_min: PAUSE_MIN,
-            pause_max: PAUSE_MAX,
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             has_own_warning: false,
         }
     }
@@ -160,7 +159,7 @@ impl JobSpec {
     /// Sets the pause after the first failure, and the limit up to which it doubles.
     #[must_use]
     pub fn backoff(self, pause_min: Duration, pause_max: Duration) -> Self {
-        Self { pause_min, pause_max, ..self }
+        Self { backoff: Backoff::new(pause_min, pause_max), ..self }
     }
 
     /// Keeps the job's errors out of `status`, because it has a more specific warning. Panics are still shown.
@@ -278,7 +277,7 @@ impl JobMonitor {
             let lasting_error = is_lasting.then_some(error);
             group.failing.insert(*id, FailureStreak { spec: spec.clone(), since, lasting_error, is_logged });
         });
-        spec.pause_min.saturating_mul(2_u32.saturating_pow(earlier)).min(spec.pause_max)
+        spec.backoff.pause_after(earlier)
     }
 
     /// Logs that some of the job's work waits for a user, for example for room in a full queue. That is no failure.
@@ -308,7 +307,7 @@ impl JobMonitor {
     }
 
     async fn restart_loop(self, mut start: StartJob) {
-        let mut panic_pause = PAUSE_MIN;
+        let mut panic_backoff = Backoff::new(PAUSE_MIN, PANIC_PAUSE_MAX);
         loop {
             let began = Instant::now();
             // `start` can panic too, before it returns its future.
@@ -318,9 +317,10 @@ impl JobMonitor {
                 Some(Err(failure)) => self.failed(&failure).await,
                 None => {
                     // A job can succeed at something before each panic, so only time resets this back-off.
-                    let is_repeat = began.elapsed() < PANIC_PAUSE_MAX;
-                    panic_pause = if is_repeat { (panic_pause * 2).min(PANIC_PAUSE_MAX) } else { PAUSE_MIN };
-                    sleep(panic_pause).await;
+                    if began.elapsed() >= PANIC_PAUSE_MAX {
+                        panic_backoff.reset();
+                    }
+                    sleep(panic_backoff.next_pause()).await;
                 }
             }
         }

@@ -20,6 +20,7 @@
 //!
 //! Sources: ADR-0031.
 
+mod backoff;
 mod certificate;
 mod client;
 mod descriptors;
@@ -39,6 +40,7 @@ mod tls_material;
 mod trust;
 mod verifier;
 
+pub use backoff::{Backoff, with_jitter};
 pub use certificate::CaHash;
 pub use client::ClientTls;
 pub use descriptors::{ConnectionClass, connections_shed, set_descriptor_limit};

@@ -14,11 +14,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use z4_env::SeededRng;
-use z4_net::StreamWriter;
+use z4_env::{Rng as _, SeededRng};
+use z4_net::{Backoff, StreamWriter, with_jitter};
 use z4_types::HostId;
 
-use crate::backoff::Backoff;
 use crate::batch::Batch;
 use crate::config::Config;
 use crate::connect::connect;
@@ -63,7 +62,8 @@ pub(crate) async fn run(
     _alive: ShutdownGuard,
 ) {
     let timing = shared.config.timing;
-    let mut backoff = Backoff::new(timing.backoff_min, timing.backoff_max, jitter(&shared.config, &outgoing));
+    let mut backoff = Backoff::new(timing.backoff_min, timing.backoff_max);
+    let mut rng = jitter(&shared.config, &outgoing);
     loop {
         let Control { address, closing } = control.borrow_and_update().clone();
         if closing {
@@ -104,7 +104,7 @@ pub(crate) async fn run(
         };
         failed(&shared, &outgoing, &address, &error);
         tokio::select! {
-            () = sleep(backoff.next()) => {}
+            () = sleep(with_jitter(backoff.next_pause() / 2, |bound| rng.below(bound))) => {}
             told = control.changed() => match told {
                 Ok(()) => backoff.reset(),
                 Err(_) => return,

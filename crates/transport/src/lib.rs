@@ -37,7 +37,6 @@
 //!
 //! Sources: ADR-0010; etcd's rafthttp (streams beside pipelines); Dragonboat's and TiKV's drop-and-report transports.
 
-mod backoff;
 mod batch;
 mod bootstrap_probe;
 mod calls;
