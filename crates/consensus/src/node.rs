@@ -199,6 +199,11 @@ impl Node {
         raft.set_randomized_election_timeout(timeout);
         let campaigns =
             raft.state != StateRole::Leader && raft.promotable() && raft.election_elapsed + 1 >= timeout;
+
+        // A voter forgets a silent leader when it campaigns. A learner never campaigns, and would name it forever.
+        if raft.state == StateRole::Follower && !raft.promotable() && raft.election_elapsed + 1 >= timeout {
+            raft.leader_id = 0;
+        }
         self.engine.tick();
         self.elections += u64::from(campaigns);
     }

@@ -36,6 +36,24 @@ fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
 }
 
 #[test]
+fn a_learner_names_a_leader_only_while_it_hears_from_it() {
+    let mut world = World::new(1, 2, &[1]);
+    rounds(&mut world, 3, &[1, 2]);
+    let change = MembershipChange { add_learners: vec![2], ..MembershipChange::default() };
+    world.call(1, |node| node.propose_membership(&change)).expect("up").expect("leads");
+    rounds(&mut world, 20, &[1, 2]);
+    for _ in 0..100 {
+        world.round(&[1, 2]);
+        assert_eq!(world.node(2).leader(), 1);
+    }
+
+    rounds(&mut world, 30, &[2]);
+    assert_eq!(world.node(2).leader(), 0);
+    rounds(&mut world, 3, &[1, 2]);
+    assert_eq!(world.node(2).leader(), 1);
+}
+
+#[test]
 fn an_empty_learner_gets_a_snapshot_and_learns_the_membership_from_it() {
     let mut world = World::new(1, 2, &[1]);
     rounds(&mut world, 3, &[1, 2]);
