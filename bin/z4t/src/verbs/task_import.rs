@@ -5,14 +5,16 @@
 //!
 //! A host assumes that a missing task has succeeded if it could have issued that ID. That is
 //! true only of its own history. So we refuse a foreign task whose dependency is neither imported nor stored. We also
-//! refuse the dependents of a refused line: a host would take the removal for a failure, and could let them run.
+//! refuse the dependents of a refused line: a host would take the removal for a failure, and could let them run. For the
+//! same reason, a task that runs after a failure needs its removed dependencies back first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read};
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use z4_client::{Client, ErrorKind};
+use z4_client::{Client, ErrorKind, TaskState, WaitResult};
 use z4_proto::removals::UNCERTAIN;
 use z4_proto::v1::{ImportSetupRequest, ImportTasksRequest};
 use z4_types::{TaskId, TaskStates, labels};
@@ -29,6 +31,8 @@ const NO_TASKS: &str = "nothing was imported: the input has no tasks; give a fil
 const MISSING: &str = "was not imported and is not in this cluster, so its outcome is unknown; import it, or \
     remove it from `after`. If the file comes from this cluster, say so with `z4t task import --life`";
 const REFUSED: &str = "was refused, so this task is not imported either; import both again";
+const REMOVED: &str = "was cancelled or purged, so this task would run without waiting for it; import the \
+    dependency first, or remove it from `after`";
 const IN_TRANSIT: &str = "this task was in transit when its removal was interrupted. If it has not arrived in its \
     destination queue, delete the `?` before it, and import this line again";
 
@@ -88,8 +92,12 @@ pub(super) struct Importer {
     pub(super) without_batch: bool,
     /// Whether the input is known to come from this life of this cluster.
     pub(super) is_own_history: bool,
+    /// Whether a dependency that was cancelled or purged may still come back from another file.
+    expects_other_files: bool,
     /// The old ids of the tasks that were imported or are about to be, and of dependencies that the cluster has.
     known: BTreeSet<TaskId>,
+    /// The ids of the dependencies that were neither cancelled nor purged.
+    unremoved: BTreeSet<TaskId>,
     /// The old ids of the tasks that were refused.
     refused_tasks: BTreeSet<String>,
     /// The imported members of batches, by queue and batch.
@@ -138,6 +146,7 @@ pub(super) async fn run(
     let mut importer = Importer::new(z4, into)?;
     importer.without_batch = without_batch;
     importer.is_own_history = life.is_some();
+    importer.expects_other_files = true;
     for line in lines(&file)? {
         importer.add(line?).await?;
     }
@@ -206,7 +215,9 @@ impl Importer {
             into,
             without_batch: false,
             is_own_history: false,
+            expects_other_files: false,
             known: BTreeSet::new(),
+            unremoved: BTreeSet::new(),
             refused_tasks: BTreeSet::new(),
             members: BTreeMap::new(),
             first_queue: None,
@@ -245,7 +256,11 @@ impl Importer {
             Ok(head) if self.defers(&head) => self.blocked.push(Line { number: self.lines, head, text }),
             Ok(head) => self.push(Line { number: self.lines, head, text }).await?,
             Err(_) if text.trim().is_empty() => {}
-            Err(_) if text.starts_with(UNCERTAIN) => self.refuse(self.lines, IN_TRANSIT),
+            Err(_) if let Some(unmarked) = text.strip_prefix(UNCERTAIN) => {
+                let head = serde_json::from_str::<ImportHeader>(unmarked);
+                self.refused_tasks.extend(head.map(|head| head.id));
+                self.refuse(self.lines, IN_TRANSIT);
+            }
             Err(_) => self.refuse(self.lines, "this line was not written by `z4t task export`"),
         }
         Ok(())
@@ -279,14 +294,15 @@ impl Importer {
             if self.is_in_other_queue(&line) || may_be_released {
                 self.send().await?;
             }
-            let problem = match line.head.after.iter().find(|id| self.refused_tasks.contains(*id)) {
-                Some(id) => Some(format!("dependency {id} {REFUSED}")),
-                None => {
-                    self.missing_dependency(&line.head).await?.map(|id| format!("dependency {id} {MISSING}"))
+            if let Some(problem) = self.dependency_problem(&line.head).await? {
+                if let Ok(id) = line.head.id.parse()
+                    && self.is_back(id).await?
+                {
+                    self.known.insert(id);
+                    self.existed += 1;
+                } else {
+                    self.refuse_task(&line, &problem);
                 }
-            };
-            if let Some(problem) = problem {
-                self.refuse_task(&line, &problem);
                 continue;
             }
 
@@ -319,22 +335,68 @@ impl Importer {
         Some(TaskId::new(id.created_at(), *self.numbers.get(&id.queue())?, id.counter()))
     }
 
-    /// Returns a dependency of which the cluster cannot know the outcome.
-    async fn missing_dependency(&mut self, head: &ImportHeader) -> Result<Option<TaskId>, Failure> {
+    /// Returns why a task would not wait for one of its dependencies as it did before.
+    async fn dependency_problem(&mut self, head: &ImportHeader) -> Result<Option<String>, Failure> {
+        if let Some(id) = head.after.iter().find(|id| self.refused_tasks.contains(*id)) {
+            return Ok(Some(format!("dependency {id} {REFUSED}")));
+        }
+
         for old in head.after.iter().filter_map(|id| id.parse::<TaskId>().ok()) {
             let new = self.renumbered(old).unwrap_or(old);
-            if self.known.contains(&old) || (self.is_own_history && new == old) {
+            if self.known.contains(&old) {
                 continue;
             }
-            match self.client.get(new).await {
-                Ok(_) => self.known.insert(old),
-                Err(error) if [ErrorKind::NotFound, ErrorKind::Denied].contains(&error.kind()) => {
-                    return Ok(Some(old));
+
+            let is_outcome_known = self.is_own_history && new == old;
+            if !is_outcome_known {
+                match self.state(new).await? {
+                    None => return Ok(Some(format!("dependency {old} {MISSING}"))),
+                    Some(TaskState::Cancelled) => {}
+                    Some(_) => {
+                        self.known.insert(old);
+                        continue;
+                    }
                 }
-                Err(error) => return Err(error.into()),
-            };
+            }
+            if head.runs_after_failure && self.expects_other_files && self.was_removed(new).await? {
+                return Ok(Some(format!("dependency {old} {REMOVED}")));
+            }
         }
         Ok(None)
+    }
+
+    /// Returns whether a task was cancelled or purged, or the cluster can no longer rule that out.
+    async fn was_removed(&mut self, id: TaskId) -> Result<bool, Failure> {
+        if self.unremoved.contains(&id) {
+            return Ok(false);
+        }
+        match self.client.wait(id, Some(Duration::ZERO)).await {
+            Ok(WaitResult::Cancelled { .. }) => Ok(true),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+            Err(error) if error.kind() != ErrorKind::Denied => Err(error.into()),
+            // If we may not see the dependency, the host refuses the task.
+            _ => {
+                self.unremoved.insert(id);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Returns whether an earlier import has brought a task back.
+    async fn is_back(&self, old: TaskId) -> Result<bool, Failure> {
+        // Under any other ID, a different task could be stored.
+        let keeps_id =
+            self.is_own_history && self.into.is_none() && self.renumbered(old).is_none_or(|new| new == old);
+        Ok(keeps_id && self.state(old).await?.is_some_and(|state| state != TaskState::Cancelled))
+    }
+
+    /// Returns the state of a task, if it is stored and we may see it.
+    async fn state(&self, id: TaskId) -> Result<Option<TaskState>, Failure> {
+        match self.client.get(id).await {
+            Ok(task) => Ok(Some(task.state)),
+            Err(error) if [ErrorKind::NotFound, ErrorKind::Denied].contains(&error.kind()) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// A task that cannot rejoin its batch loses its label. One task that we can still read tells us about the others.

@@ -147,6 +147,31 @@ test $(z4t task export jobs | grep -c '"state":"blocked"') = 3
 }
 
 #[tokio::test]
+async fn a_task_that_runs_after_a_failure_waits_for_its_dependency_in_any_order_of_undos() {
+    const UNDO: &str = r#"
+backup=$(z4t task push backups nightly --delay 1h)
+z4t task push cleanups after-backup --after $backup --on-failure run
+z4t queue purge cleanups --all --yes --save cleanups.undo 2> said
+z4t queue purge backups --all --yes --save backups.undo
+life=$(grep -o -e '--life .*' said)
+
+for options in "$life" ""; do
+  [[ $(z4t task import cleanups.undo $options) == '0 tasks imported, 0 there already, 1 refused' ]]
+  (sed 's/^/?/' backups.undo; cat cleanups.undo) > marked
+  [[ $(z4t task import marked $options) == '0 tasks imported, 0 there already, 2 refused' ]]
+done
+
+z4t task import backups.undo $life
+z4t task import cleanups.undo $life
+z4t task export cleanups | grep '"state":"blocked"'
+
+# A task that is back is not reported as refused.
+[[ $(z4t task import marked $life) == '0 tasks imported, 1 there already, 1 refused' ]]
+"#;
+    assert_eq!(Cluster::start(1).await.bash(UNDO, ""), Ok(()));
+}
+
+#[tokio::test]
 async fn an_import_refuses_the_dependents_of_a_bad_line() {
     // The target has used the counters of these tasks, so a missing one looks done.
     const IMPORT: &str = r#"
