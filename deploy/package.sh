@@ -4,7 +4,7 @@
 # On Linux, it refuses programs that don't run on the oldest glibc that we support. `make portable` builds ones that do.
 #
 # Two settings are for tests. FAST_COMPRESSION=1 makes larger files in much less time, and ANY_GLIBC=1 accepts the
-# programs of an ordinary build.
+# programs of an ordinary build. DEB_REVISION=N gives the Debian package a revision, which apt sorts after the version.
 #
 # A Mac can make `sbom archive wheel`. It needs the GNU tools that .github/workflows/release.yml installs.
 set -euo pipefail
@@ -46,6 +46,9 @@ collect() {
   sed -i 's/^.SH EXTRA/.SH EXAMPLES/' "$share"/man/man1/*
   gzip -9n "$share"/man/man1/*
   cp -r README.md CHANGELOG.md SECURITY.md docs "$share/doc/z4"
+  mkdir "$share/z4"
+  cp deploy/prometheus/alerts.yml "$share/z4"
+  cp deploy/grafana/z4.json "$share/z4/grafana.json"
   { cat LICENSE-MIT LICENSE-APACHE; deploy/dependencies.py licences; } >"$share/doc/z4/copyright"
   deploy/dependencies.py sbom >"$share/doc/z4/z4.cdx.json"
 }
@@ -69,7 +72,7 @@ archive() {
 }
 
 deb() {
-  local root=$work/deb architecture
+  local root=$work/deb version=$version${DEB_REVISION:+-$DEB_REVISION} architecture
   architecture=$(dpkg --print-architecture)
   install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm}
   install -Dm644 -t "$root/etc/z4" deploy/debian/z4.toml

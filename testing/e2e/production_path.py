@@ -12,7 +12,6 @@ It needs root, Docker, and mmdebstrap and minio on the PATH. It pulls no image: 
 packages, which later runs reuse.
 
 # Not here
-- The published .deb, which deploy/package.sh tests. Ours has the same files from deploy/debian, but no documentation.
 - Downloading Prometheus. The image has it, so that the containers need no network but their own.
 """
 
@@ -81,23 +80,9 @@ def build_image(scratch):
 
 def build_package(programs, revision, folder):
     """Returns the path of a Debian package. apt takes a higher revision for an upgrade."""
-    root = folder / "root"
-    version = run(programs / "z4", "--version").split()[1] + f"-{revision}"
-    architecture = run("dpkg", "--print-architecture")
-    debian = ROOT / "deploy/debian"
-
-    run("install", "-D", "--strip", "-t", root / "usr/bin", programs / "z4", programs / "z4t")
-    run("install", "-D", "-t", root / "DEBIAN", debian / "postinst", debian / "prerm")
-    run("install", "-Dm644", "-t", root / "etc/z4", debian / "z4.toml")
-    run("install", "-Dm644", "-t", root / "lib/systemd/system", debian / "z4.service")
-    (root / "DEBIAN/conffiles").write_text("/etc/z4/z4.toml\n")
-    (root / "DEBIAN/control").write_text(
-        f"Package: z4\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: z4\nDescription: z4\n"
-    )
-
-    package = folder / f"z4_{version}_{architecture}.deb"
-    run("dpkg-deb", "--root-owner-group", "-Znone", "--build", root, package)
-    return package
+    settings = ["ANY_GLIBC=1", "FAST_COMPRESSION=1", f"DEB_REVISION={revision}"]
+    run("env", *settings, ROOT / "deploy/package.sh", programs, folder, "deb")
+    return next(folder.glob("z4_*.deb"))
 
 
 class Machine:
@@ -251,7 +236,6 @@ def set_up(programs, old_programs, cleanup):
     old, new = build_package(old_programs, 1, scratch / "old"), build_package(programs, 2, scratch / "new")
     admin.receive(old, f"/home/ann/{old.name}")
     admin.receive(new, f"/home/ann/new/{new.name}")
-    admin.receive(ROOT / "deploy/helm/z4/files/alerts.yml", "/home/ann/alerts.yml")
     return machines
 
 
