@@ -1,12 +1,13 @@
 //! Hosts that start again without their disks, and restores beside a running application (P19, ADR-0041).
 
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use z4_client::{Client, NewBatch, NewTask};
 use z4_proto::v1::PrepareRestoreRequest;
-use z4_testkit::{Process, Signal, say};
+use z4_testkit::{Process, Servers, Signal, say};
 
 use super::drill::Application;
 use super::{Cluster, WAIT, payload, push, tools};
@@ -40,7 +41,8 @@ pub(crate) async fn lives(programs: &Path) -> Result<()> {
         async {
             let silent = silent_peer(programs).await.context("two empty hosts and a silent one");
             let moved = moved_queues(programs).await.context("a shard with the queues of another");
-            [silent, moved, unusable_place(programs).await.context("no folder for backups")]
+            let open = open_target(programs).await.context("a restore into a cluster without a secret");
+            [silent, moved, open, unusable_place(programs).await.context("no folder for backups")]
         },
         async {
             let reopened = reopened_cluster(programs).await.context("a cluster that is reopened");
@@ -135,6 +137,21 @@ async fn backed_up(programs: &Path, users: &[&str]) -> Result<(Cluster, Vec<Stri
     cluster.z4t("queue set alpha --max-attempts 3").await?;
     cluster.z4t("backup create saved").await?;
     Ok((cluster, confirmed, urls))
+}
+
+async fn open_target(programs: &Path) -> Result<()> {
+    let (secured, _, _) = backed_up(programs, &[]).await?;
+    let mut open = Servers::new(&std::env::temp_dir(), 1, || Command::new(programs.join("z4")))?;
+    open.start().await?;
+
+    let mut command = tools::z4t(programs, ("Z4_TARGET", open.addresses().join(",")))();
+    command.current_dir(secured.servers.folder());
+    let preview = tools::with_words(command, "restore saved --dry-run").await?;
+    ensure!(preview.contains("anyone who can reach it"), "{preview}");
+
+    let preview = secured.z4t("restore saved --replace --dry-run").await?;
+    ensure!(!preview.contains("anyone who can reach it"), "{preview}");
+    Ok(())
 }
 
 /// An application has begun to use the new cluster, and the first restore is killed.

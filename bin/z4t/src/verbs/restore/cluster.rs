@@ -195,6 +195,13 @@ fn show_state(source: &Source, Target { registry, .. }: &Target, preview: &mut P
         preview.line("deletes", Text::warn(format!("the policies for {}", some_of(policies))));
     }
 
+    let was_secured = source.registry.members().any(|host| host.secured);
+    if was_secured && registry.open_hosts().next().is_some() {
+        let text = "the backup is from a secured cluster, but this one needs no login, so anyone who can reach it can \
+                    read the data; secure it first";
+        preview.line("exposes", Text::bad(text));
+    }
+
     let carried = &registry.recovery.carried;
     if !carried.is_empty() && !registry.recovery.is_preparing {
         let fate = if registry.recovery.is_restoring { "keeps" } else { "deletes" };
