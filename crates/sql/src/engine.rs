@@ -163,7 +163,7 @@ impl Engine {
         if let (false, Some(limit)) = (query.limited, default_limit) {
             query.sql += &format!(" LIMIT {limit}");
         }
-        let mut statement = self.connection.prepare(&query.sql)?;
+        let mut statement = sqlite::prepare(&self.connection, &query.sql)?;
         let mut rows = statement.raw_query();
         let mut next = rows.next()?;
         sink.columns(&query.columns)?;
@@ -211,8 +211,9 @@ impl Engine {
                 Setting::Query(tokens) => {
                     let query = compile(&tokens, 0, context)?;
                     context.parameters = context.parameters.map(|all| &all[tokens.parameters..]);
-                    let (value, ty): (Cell, _) =
-                        (self.connection.query_row(&query.sql, [], |row| row.get(0))?, query.columns[0].ty);
+                    let value: Cell =
+                        sqlite::prepare(&self.connection, &query.sql)?.query_row([], |row| row.get(0))?;
+                    let ty = query.columns[0].ty;
                     if name.starts_with('@') {
                         session.set_user_variable(&name, value, ty)?;
                     } else {

@@ -68,14 +68,18 @@ fn without_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(Error::internal("the query panicked")))
 }
 
+impl Error {
+    pub(crate) fn out_of_memory() -> Self {
+        Self::limit("the query needs more memory than SQL may use: narrow its range, or sort fewer rows")
+    }
+}
+
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Self {
         use rusqlite::ErrorCode::{DiskFull, OutOfMemory, SystemIoFailure, TooBig};
         FAILURE.take().unwrap_or_else(|| match (error.sqlite_error_code(), error) {
             // Temporary files are in memory, so they fail for the same reason.
-            (Some(OutOfMemory | DiskFull | SystemIoFailure), _) => Self::limit(
-                "the query needs more memory than SQL may use: narrow its range, or sort fewer rows",
-            ),
+            (Some(OutOfMemory | DiskFull | SystemIoFailure), _) => Self::out_of_memory(),
             (Some(TooBig), _) => {
                 Self::limit("a value or a row of the query is too large: select fewer or smaller columns")
             }

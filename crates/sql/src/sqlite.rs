@@ -20,6 +20,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags};
 
 pub(crate) use cursor::{READS, Reads};
+pub(crate) use memory::prepare;
 pub use memory::{limit_memory, share_memory};
 pub use plan::METADATA_PAIRS_MAX;
 pub(crate) use plan::{NO_END_MS, Plan};

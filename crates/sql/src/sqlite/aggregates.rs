@@ -8,6 +8,7 @@ use rusqlite::Connection;
 use rusqlite::functions::{Aggregate, Context, FunctionFlags, WindowAggregate};
 use rusqlite::types::ValueRef;
 
+use super::memory::Reservation;
 use crate::error::{Error, Result, refuse};
 use crate::functions::{Cell, IntoCell};
 use crate::number::Decimal;
@@ -132,19 +133,26 @@ impl WindowAggregate<Spread, Cell> for Variance {
 /// Returns the value of the only row.
 struct Only;
 
-impl Aggregate<Option<Cell>, Cell> for Only {
-    fn init(&self, _: &mut Context<'_>) -> rusqlite::Result<Option<Cell>> {
+/// The value of the first row, and the memory for it.
+type FirstRow = Option<(Cell, Reservation)>;
+
+impl Aggregate<FirstRow, Cell> for Only {
+    fn init(&self, _: &mut Context<'_>) -> rusqlite::Result<FirstRow> {
         Ok(None)
     }
 
-    fn step(&self, context: &mut Context<'_>, only: &mut Option<Cell>) -> rusqlite::Result<()> {
-        callback(|| match only.replace(context.get(0)?) {
-            Some(_) => Err(Error::new(1242, "21000", "Subquery returns more than 1 row")),
-            None => Ok(()),
+    fn step(&self, context: &mut Context<'_>, only: &mut FirstRow) -> rusqlite::Result<()> {
+        callback(|| {
+            if only.is_some() {
+                return Err(Error::new(1242, "21000", "Subquery returns more than 1 row"));
+            }
+            let memory = Reservation::new(context.get_raw(0).as_bytes().map_or(0, <[u8]>::len))?;
+            *only = Some((context.get(0)?, memory));
+            Ok(())
         })
     }
 
-    fn finalize(&self, _: &mut Context<'_>, only: Option<Option<Cell>>) -> rusqlite::Result<Cell> {
-        Ok(only.flatten().unwrap_or(Cell::Null))
+    fn finalize(&self, _: &mut Context<'_>, only: Option<FirstRow>) -> rusqlite::Result<Cell> {
+        Ok(only.flatten().map_or(Cell::Null, |(value, _)| value))
     }
 }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use rusqlite::types::ValueRef;
 
+use super::memory::Reservation;
 use super::plan::{NAME_BYTES_MAX, Plan, queue_column};
 use crate::error::{Error, Result};
 use crate::running;
@@ -74,6 +75,15 @@ fn abridged(scan: &ScanRequest) -> ScanRequest {
     let ScanBounds::Keys { from, to } = &scan.bounds else { return scan.clone() };
     let start = |key: &Vec<u8>| key[..key.len().min(NAME_BYTES_MAX)].to_vec();
     with_bounds(scan, ScanBounds::Keys { from: start(from), to: to.as_ref().map(start) })
+}
+
+/// Returns about how much memory a scan holds, including the copy of its bounds that the source makes.
+fn held_bytes(scan: &ScanRequest) -> usize {
+    let bounds = match &scan.bounds {
+        ScanBounds::Keys { from, to } => from.len() + to.as_ref().map_or(0, Vec::len),
+        _ => queue(scan).map_or(0, str::len),
+    };
+    size_of::<ScanRequest>() + 2 * bounds
 }
 
 fn with_bounds(scan: &ScanRequest, bounds: ScanBounds) -> ScanRequest {
@@ -143,6 +153,8 @@ pub(super) struct Cursor {
     merged_by: Option<usize>,
     /// The other scans of a merge that have a row. The one whose row comes first is on top.
     next: BinaryHeap<(i64, usize)>,
+    /// A statement can have hundreds of cursors, and keeps each one until it ends.
+    _scans: Reservation,
 }
 
 impl Cursor {
@@ -154,8 +166,12 @@ impl Cursor {
             explained.extend(scans.iter().take(room).map(|scan| (index, abridged(scan))));
             scans.retain(|scan| !matches!(scan.table, Table::Tasks | Table::Kv));
         });
-        let mut cursor =
-            Self { columns: plan.table.columns(), queue_column: queue_column(plan.table), ..Self::default() };
+        let mut cursor = Self {
+            columns: plan.table.columns(),
+            queue_column: queue_column(plan.table),
+            _scans: Reservation::new(scans.iter().map(held_bytes).sum())?,
+            ..Self::default()
+        };
         cursor.merged_by =
             plan.table.column("deliver_at").filter(|_| plan.order.is_some() && scans.len() > 1);
         match cursor.merged_by {

@@ -2,7 +2,10 @@
 //!
 //! SQLite has one limit for the whole process. At that limit the next allocation fails, whoever makes it. So one
 //! user's large sort would end the small statements of others. Each engine stays on its thread, so we wrap SQLite's
-//! allocator, count by thread, and refuse the thread that has more than its share.
+//! allocator, count by thread, and refuse the thread that has more than its share. What our own callbacks keep for a
+//! statement is counted in the same way, with a [`Reservation`].
+//!
+//! The allocator is also our only chance to stop SQLite while it compiles a statement: see [`prepare`].
 #![expect(unsafe_code, reason = "rusqlite wraps neither the limit nor the allocator")]
 
 use std::cell::Cell;
@@ -11,7 +14,13 @@ use std::ptr::null_mut;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-use rusqlite::ffi;
+use rusqlite::{Connection, Statement, ffi};
+
+use crate::error::{Error, Result};
+use crate::running;
+
+/// How often SQLite may allocate while it compiles, before we check whether the statement must end.
+const ALLOCATIONS_PER_CHECK: u32 = 256;
 
 static LIMIT: AtomicI64 = AtomicI64::new(i64::MAX);
 static USED: AtomicI64 = AtomicI64::new(0);
@@ -20,6 +29,8 @@ static INNER: OnceLock<Allocator> = OnceLock::new();
 thread_local! {
     static OWN: Cell<i64> = const { Cell::new(0) };
     static IS_SHARING: Cell<bool> = const { Cell::new(false) };
+    /// While SQLite compiles: how many allocations are left until the next check.
+    static UNTIL_CHECK: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// SQLite's own allocator.
@@ -44,6 +55,36 @@ pub fn share_memory(is_sharing: bool) {
     IS_SHARING.set(is_sharing);
 }
 
+/// Memory outside of SQLite that counts toward its limit. It must be dropped on the thread that has reserved it.
+#[derive(Default)]
+pub(super) struct Reservation(c_int);
+
+impl Reservation {
+    pub(super) fn new(bytes: usize) -> Result<Self> {
+        let bytes = c_int::try_from(bytes).ok().filter(|bytes| has_room(*bytes));
+        let bytes = bytes.ok_or_else(Error::out_of_memory)?;
+        count(bytes);
+        Ok(Self(bytes))
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        count(-self.0);
+    }
+}
+
+/// Compiles a statement, unless it is killed or runs out of time first.
+///
+/// A short statement can take minutes to compile, and SQLite rarely calls its progress handler meanwhile. However, it
+/// allocates all the time, and gives up as soon as that fails.
+pub(crate) fn prepare<'a>(connection: &'a Connection, sql: &str) -> Result<Statement<'a>> {
+    UNTIL_CHECK.set(Some(ALLOCATIONS_PER_CHECK));
+    let statement = connection.prepare(sql);
+    UNTIL_CHECK.set(None);
+    Ok(statement?)
+}
+
 /// Wraps the allocator, unless that was done. It must come before any other use of SQLite.
 pub(super) fn count_allocations() {
     // SAFETY: Other threads wait here before they use SQLite. The struct may be all zeros, and SQLite copies it.
@@ -63,8 +104,23 @@ pub(super) fn count_allocations() {
 }
 
 fn may_take(more: c_int) -> bool {
+    more <= 0 || has_room(more) && !must_stop_compiling()
+}
+
+fn has_room(more: c_int) -> bool {
     let left_by_others = LIMIT.load(Relaxed).saturating_sub(USED.load(Relaxed) - OWN.get());
-    more <= 0 || !IS_SHARING.get() || OWN.get() + i64::from(more) <= left_by_others / 3 * 2
+    let share = if IS_SHARING.get() { left_by_others / 3 * 2 } else { left_by_others };
+    OWN.get() + i64::from(more) <= share
+}
+
+fn must_stop_compiling() -> bool {
+    match UNTIL_CHECK.get() {
+        None => return false,
+        Some(0) if running::callback(running::check).is_err() => return true,
+        Some(0) => UNTIL_CHECK.set(Some(ALLOCATIONS_PER_CHECK)),
+        Some(left) => UNTIL_CHECK.set(Some(left - 1)),
+    }
+    false
 }
 
 fn count(bytes: c_int) {

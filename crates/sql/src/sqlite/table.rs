@@ -89,6 +89,8 @@ unsafe impl VTabCursor for VirtualCursor {
         callback(|| {
             let plan = READS.with_borrow(|reads| reads.plans[index as usize].clone());
             READS.with_borrow(|reads| plan.check(&reads.plans))?;
+            // The previous scans must give back their memory first.
+            *self.cursor.get_mut() = Cursor::default();
             *self.cursor.get_mut() = Cursor::new(index as usize, &plan, plan.scans(values)?)?;
             Ok(())
         })

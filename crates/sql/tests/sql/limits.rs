@@ -58,6 +58,23 @@ fn huge_deep_and_exploding_statements_are_refused() {
 }
 
 #[test]
+fn a_kill_ends_a_statement_that_sqlite_is_still_compiling() {
+    // Each level doubles the expression. The statement reads no row, so it is never checked while it runs.
+    let level = |n: usize| format!(", t{} AS (SELECT a + a AS a FROM t{n})", n + 1);
+    let levels = String::from_iter((0..14).map(level));
+    let query =
+        format!("WITH t0 AS (SELECT version AS a FROM kv WHERE `key` = 'none'){levels} SELECT a FROM t14");
+
+    let mut client = Client::new();
+    for sql in [query.clone(), format!("EXPLAIN {query}"), format!("SET @a = ({query})")] {
+        client.source.checks_left.set(Some(50));
+        assert_eq!(client.error(&sql).code, 1317, "{sql}");
+        client.source.checks_left.set(None);
+        assert_eq!(client.rows("SELECT 1"), ["1"]);
+    }
+}
+
+#[test]
 fn a_kill_ends_endless_queries_and_slow_functions() {
     let mut client = Client::new();
     for sql in [
@@ -110,6 +127,16 @@ fn a_sort_may_use_memory_up_to_the_limit() {
         let error = client.error(&format!("{ENDLESS} {query}"));
         assert!(error.message.contains("more memory"), "{error}");
     }
+
+    // Each cursor keeps its bounds until the statement ends.
+    let bounds = "SELECT CAST(REPEAT('a', 4000000 + 0 * shard) AS BINARY) bound FROM queues LIMIT 1";
+    let subqueries = |count| {
+        let subquery = "EXISTS(SELECT 1 FROM kv WHERE kv.key < t.bound), ";
+        format!("SELECT {}1 FROM ({bounds}) t", subquery.repeat(count))
+    };
+    assert_eq!(client.rows(&subqueries(1)).len(), 1);
+    assert!(client.error(&subqueries(20)).message.contains("more memory"));
+
     let ten_megabytes =
         format!("{ENDLESS} SELECT COUNT(*) FROM (SELECT {wide} FROM r LIMIT 1000) t GROUP BY wide");
     assert_eq!(client.rows(&ten_megabytes), ["1"; 1000]);
