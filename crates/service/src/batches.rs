@@ -12,7 +12,7 @@ use z4_host::{Idempotency, RetryBackoff};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::CommandRefusal;
 use z4_tasks::{Batch, BatchCommand, BatchCounts, BucketBatchState, BucketBatchStates, OpenBatch};
-use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId};
+use z4_types::{BucketId, ClusterVersion, ErrorKind, Failure, QueueName, TaskId};
 
 use crate::call::CallContext;
 use crate::refusals::{accepted, bad_token, refused};
@@ -152,8 +152,18 @@ impl BatchApi<'_> {
     /// Prepares a push into a batch.
     pub(crate) async fn admit_push(self, id: TaskId, queue: &QueueName) -> Result<(), Failure> {
         let batch = self.find(&[Verb::Push, Verb::Consume], id).await?;
+
+        // Only the queue's bucket can tell a repeated push from a new one. Its part refuses the new one.
+        let has_seals = self.0.handle().registry().has_version(ClusterVersion::THIRD);
+        if batch.finished.is_some() && has_seals && batch.queues.contains(queue) {
+            return Ok(());
+        }
+
         if batch.is_cancelled || batch.finished.is_some() {
             return Err(refused(&CommandRefusal::BatchFinished(id)));
+        }
+        if batch.is_full() && !batch.queues.contains(queue) {
+            return Err(refused(&CommandRefusal::BatchTooWide(id)));
         }
         self.join(&batch, queue).await
     }
@@ -163,11 +173,16 @@ impl BatchApi<'_> {
         let batch = self.0.ask(id.bucket(), &GET, id).await?;
         let Some(batch) = batch.filter(|batch| batch.finished.is_none()) else { return Ok(()) };
 
-        // Cancelling is the way out for a batch whose follow-ups go to too many queues.
-        if batch.is_cancelled && batch.is_full() {
-            return Ok(());
+        if batch.has_room_for(queue, self.0.handle().registry().version_in_use()) {
+            return self.join(&batch, queue).await;
         }
-        self.join(&batch, queue).await
+
+        // On cluster version 2, cancelling is the only way out for a batch that needs another part.
+        if batch.has_part_for(queue) || batch.is_cancelled {
+            Ok(())
+        } else {
+            Err(refused(&CommandRefusal::BatchTooWide(id)))
+        }
     }
 
     /// Reads the parts of each batch, with one call for each bucket.
@@ -210,16 +225,13 @@ impl BatchApi<'_> {
         if batch.queues.contains(queue) {
             return Ok(());
         }
-        if batch.is_full() {
-            return Err(refused(&CommandRefusal::BatchTooWide(batch.id)));
-        }
         self.step(batch.id, BatchCommand::OpenPart(BucketId::of(queue))).await?;
         let joined = self.step(batch.id, BatchCommand::Join(queue.clone())).await;
 
         // The home has never heard of this part, so nobody else would drop it.
         let is_too_late =
             joined.as_ref().is_err_and(|failure| failure.reason == z4_types::reason::BATCH_FINISHED);
-        if is_too_late && !batch.buckets().contains(&BucketId::of(queue)) {
+        if is_too_late && !batch.has_part_for(queue) {
             drop(self.step(batch.id, BatchCommand::DropPart(BucketId::of(queue))).await);
         }
         joined

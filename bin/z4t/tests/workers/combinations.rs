@@ -4,6 +4,7 @@ use z4_client::{
     Error, FollowUp, KeyPolicy, NewBatch, NewTask, OnDependencyFailure, QueuePatch, TaskId, TaskState,
     Verdict,
 };
+use z4_types::limits::QUEUES_PER_BATCH_MAX;
 use z4_types::{DurationMs, labels, reason};
 
 use crate::Cluster;
@@ -50,6 +51,59 @@ async fn a_push_that_races_with_the_end_of_its_batch_is_counted_or_refused() {
         let callback = z4.work("callbacks", Verdict::Ack).await;
         assert_eq!(callback.metadata["z4.batch.succeeded"], accepted.to_string());
     }
+}
+
+#[tokio::test]
+async fn a_repeated_push_gets_its_first_answer_after_its_batch_has_finished() {
+    let z4 = Cluster::start(1).await;
+    let batch = NewBatch::new("pages").on_success("callbacks", NewTask::new(""));
+    let batch = z4.client.open_batch(batch).await.expect("opens");
+    let push =
+        async |request| z4.client.create("pages", NewTask::new("").batch(batch).request_id(request)).await;
+    let first = push("first").await.expect("is open");
+    z4.client.close_batch(batch).await.expect("closes");
+    z4.work("pages", Verdict::Ack).await;
+    z4.work("callbacks", Verdict::Ack).await;
+
+    assert_eq!(push("first").await.expect("is a repeat"), first);
+    assert_eq!(push("second").await.expect_err("is too late").reason(), reason::BATCH_FINISHED);
+    let bulk = z4.client.create_batch("pages", vec![NewTask::new("").batch(batch); 2]).await;
+    assert_eq!(bulk.expect_err("is too late").reason(), reason::BATCH_FINISHED);
+}
+
+#[tokio::test]
+async fn follow_ups_arrive_and_are_counted_in_a_batch_that_has_all_the_queues_it_may_have() {
+    let z4 = Cluster::start(1).await;
+    let batch = NewBatch::new("home").on_success("callbacks", NewTask::new(""));
+    let batch = z4.client.open_batch(batch).await.expect("opens");
+    let member = || NewTask::new("").batch(batch);
+    z4.push_all("home", [member()]).await;
+
+    // Of so many surplus queues, some share a bucket with a listed one, and some do not.
+    let queues = Vec::from_iter((0..QUEUES_PER_BATCH_MAX + 40).map(|number| format!("tenant-{number}")));
+    let follow_ups = queues.iter().map(|queue| FollowUp::new(queue.as_str(), member())).collect();
+    z4.work("home", Verdict::AckThen { result: "".into(), follow_ups }).await;
+    for queue in &queues {
+        z4.work(queue, Verdict::Ack).await;
+    }
+    let refusal = z4.client.create("further", member()).await.expect_err("is full");
+    assert_eq!(refusal.reason(), reason::BATCH_LIMIT);
+
+    z4.client.close_batch(batch).await.expect("closes");
+    let callback = z4.work("callbacks", Verdict::Ack).await;
+    assert_eq!(callback.metadata["z4.batch.succeeded"], (1 + queues.len()).to_string());
+}
+
+#[tokio::test]
+async fn an_undo_brings_back_a_task_whose_line_is_six_times_its_size() {
+    const UNDO: &str = r#"
+z4t queue purge mail --yes --save undo
+[[ $(z4t task import undo) == '3 tasks imported, 0 there already, 0 refused' ]]
+"#;
+    let z4 = Cluster::start(1).await;
+    let escaped = NewTask::new("").metadata("z4.data.x", "\u{1}".repeat(1_000_000));
+    z4.push_all("mail", [NewTask::new("first"), escaped, NewTask::new("last")]).await;
+    assert_eq!(z4.bash(UNDO, ""), Ok(()));
 }
 
 #[tokio::test]

@@ -18,7 +18,8 @@ use crate::leader_jobs::link;
 use crate::refusals::{in_part, refused};
 use crate::rpc::Rpc;
 
-/// The lines of one call may have so many bytes, which is enough for the largest task.
+/// The lines of one call may have so many bytes. A single line may have more, because escapes can make it six times as
+/// large as its task.
 const IMPORT_BYTES_MAX: usize = 4 << 20;
 /// An import raises the counter of ids that all queues of a bucket share. A tenant may raise it to this many for each
 /// millisecond since 1970. With a fixed limit, the next ids of its neighbours could never be imported (ADR-0050).
@@ -133,7 +134,8 @@ impl RecoveryApi<'_> {
                 "are too many or too long; send fewer at a time",
             )
         };
-        if lines.len() > BATCH_TASKS_MAX || lines.iter().map(String::len).sum::<usize>() > IMPORT_BYTES_MAX {
+        let bytes = lines.iter().map(String::len).sum::<usize>();
+        if lines.len() > BATCH_TASKS_MAX || lines.len() > 1 && bytes > IMPORT_BYTES_MAX {
             return Err(too_large());
         }
 

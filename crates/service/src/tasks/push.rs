@@ -47,6 +47,13 @@ impl<'a> TaskApi<'a> {
                 Box::pin(self.push_rest(bucket, proposal, after, &mut made)).await.map_err(in_part)?;
             }
             self.count_refused(&made);
+
+            // A push that only adds to a finished batch fails as a whole.
+            if let Some(Err(refusal @ CommandRefusal::BatchFinished(_))) = made.first()
+                && made.iter().all(|task| task.as_ref().err() == Some(refusal))
+            {
+                return Err(refused(refusal));
+            }
             Ok(made)
         }
     }

@@ -20,7 +20,7 @@
 //! delayed command can neither unseal a part after the last count, nor end a batch that was reopened.
 //!
 //! # Invariants
-//! - A queue's bucket has its part before the home lists the queue, and that happens before it has a task.
+//! - A bucket has its part before the home lists one of its queues, and that happens before the bucket has a task.
 //! - The counts of a part change in the same entry as its tasks.
 //!
 //! Sources: ADR-0058; Mattern, "Algorithms for distributed termination detection" (1987).
@@ -42,7 +42,7 @@ pub struct Batch {
     pub id: TaskId,
     /// What it is for.
     pub description: String,
-    /// The home, and then the other queues that may have tasks of it.
+    /// The home, and then the other queues that may have tasks of it. Once it is full, only one for each new bucket.
     pub queues: Vec<QueueName>,
     /// Whether its creator has added all tasks.
     pub is_closed: bool,
@@ -194,10 +194,24 @@ impl Batch {
         self.queues.iter().map(BucketId::of).collect()
     }
 
-    /// Returns whether no further queue can join.
+    /// Returns whether pushes into further queues are refused.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.queues.len() >= z4_types::limits::QUEUES_PER_BATCH_MAX
+    }
+
+    /// Returns whether it has a part that would count a task of `queue`.
+    #[must_use]
+    pub fn has_part_for(&self, queue: &QueueName) -> bool {
+        let bucket = BucketId::of(queue);
+        self.queues.iter().any(|listed| BucketId::of(listed) == bucket)
+    }
+
+    /// Returns whether it may list another queue. Follow-ups cannot be refused, so even a full batch lists one queue of
+    /// each new bucket. The number of buckets bounds that.
+    #[must_use]
+    pub fn has_room_for(&self, queue: &QueueName, version: ClusterVersion) -> bool {
+        !self.is_full() || version >= ClusterVersion::THIRD && !self.has_part_for(queue)
     }
 
     /// Returns what the leader of its home must propose, given all its parts. See [`BatchCommand::needs_confirmation`].

@@ -201,7 +201,7 @@ impl Bucket {
 
             _ if batch.finished.is_some() => return Ok(Err(CommandRefusal::BatchFinished(id))),
             BatchCommand::Retry if batch.is_cancelled => return Ok(Err(CommandRefusal::BatchFinished(id))),
-            BatchCommand::Join(_) if batch.is_full() => {
+            BatchCommand::Join(queue) if !batch.has_room_for(&queue, self.version) => {
                 return Ok(Err(CommandRefusal::BatchTooWide(id)));
             }
 
