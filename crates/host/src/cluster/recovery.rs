@@ -5,7 +5,8 @@
 //! A host announces its address to the registry, which needs a leader, which needs the hosts to find each other. So
 //! while a member cannot be reached, we greet every address that we know: those in the configuration, those in the
 //! registry, and those that callers have named. Where the right data directory answers, we connect, until the registry
-//! says the same.
+//! says the same. If a host of our cluster answers that we have never heard of, we ask it for its registry, because all
+//! members that we know may have been replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -14,7 +15,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use z4_multiraft::IncidentKind;
 use z4_registry::{Registry, RegistryCommand};
-use z4_transport::Error as TransportError;
+use z4_transport::{Error as TransportError, RefusalReason};
 use z4_types::alerts::{Alert, Condition};
 use z4_types::{HostId, ShardId};
 
@@ -25,6 +26,8 @@ use crate::records::LocalState;
 use crate::{Error, FencedHosts, Reachability};
 
 const ROUND: Duration = Duration::from_millis(500);
+/// Ends the address of a member whose real address another member has taken. It never resolves.
+const UNKNOWN_ADDRESS_SUFFIX: &str = ".invalid:1";
 
 pub(super) const RESCUE_UNFINISHED: &str =
     "a rescue is in progress, and no host can join until it finishes; if it was interrupted, run it again";
@@ -160,9 +163,16 @@ impl Cluster {
         // Anybody may answer at such an address. We believe only a member with the right data directory.
         let mut found = before.clone();
         for (peer, address) in greetings.join_all().await.into_iter().flatten() {
-            if peer.cluster == self.identity().cluster && is_sought(&peer.host) && self.vet(&peer).is_ok() {
-                tracing::info!(host = %peer.host, address, "a member was found at another address");
-                found.insert(peer.host, address);
+            if peer.cluster != self.identity().cluster {
+                continue;
+            }
+            match self.vet(&peer) {
+                Ok(()) if is_sought(&peer.host) => {
+                    tracing::info!(host = %peer.host, address, "a member was found at another address");
+                    found.insert(peer.host, address);
+                }
+                Err(refusal) if refusal.reason != RefusalReason::Removed => self.ask_for_registry(&peer),
+                _ => {}
             }
         }
 
@@ -180,7 +190,7 @@ impl Cluster {
                 if let Some(previous) = registry.members().find(|other| other.address == *address) {
                     let free = RegistryCommand::SetAddress {
                         host: previous.id.clone(),
-                        address: format!("moved-{:x}.invalid:1", previous.instance),
+                        address: format!("moved-{:x}{UNKNOWN_ADDRESS_SUFFIX}", previous.instance),
                         doors: BTreeMap::new(),
                     };
                     drop(tokio::time::timeout(ROUND, self.router.change(&free)).await);
@@ -248,7 +258,8 @@ impl Cluster {
     fn unresolved_addresses(&self) -> Vec<String> {
         let registry = self.registry();
         let addresses = registry.members().map(|host| self.router.address(host));
-        addresses.filter(|address| self.speaks.resolver.fails(address)).collect()
+        let is_placeholder = |address: &str| address.ends_with(UNKNOWN_ADDRESS_SUFFIX);
+        addresses.filter(|address| !is_placeholder(address) && self.speaks.resolver.fails(address)).collect()
     }
 
     /// Returns warnings about DNS, other lives, copies, and a rescue that was interrupted before the registry knew it.

@@ -183,7 +183,7 @@ impl Cluster {
         speaks(&registry) || self.unknown_peers.shown(&registry).is_some_and(|shown| speaks(&shown))
     }
 
-    fn ask_for_registry(self: &Arc<Self>, peer: &HostIdentity) {
+    pub(super) fn ask_for_registry(self: &Arc<Self>, peer: &HostIdentity) {
         let Ok(place) = Arc::clone(&self.unknown_peers.places).try_acquire_owned() else { return };
         let (this, peer) = (Arc::downgrade(self), peer.clone());
         tokio::spawn(async move {
