@@ -40,6 +40,15 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
         )));
     }
 
+    // The registry would refuse only the last removal, when the other hosts are already gone for good.
+    let mut kept = members.iter().filter(|member| hosts.contains(&member.id));
+    if !others.is_empty() && kept.all(|member| member.standby || member.learner) {
+        return Err(Failure::Conflict(format!(
+            "no voting host would be left, so no host was removed; keep another host too, or first promote {}",
+            some_of(&hosts)
+        )));
+    }
+
     let mut preview = Preview::of(z4).await?;
     if others.is_empty() {
         preview.line("removes", "nothing: there are no other hosts");

@@ -36,6 +36,7 @@ pub(crate) async fn standby(programs: &Path, long: bool) -> Result<()> {
 
     // The standby has no votes to give up, so it need not be listed.
     cluster.z4t("host keep peer1 peer2 peer3 --drain --yes").await?;
+    cluster.refuses("host keep peer4 --yes", "no host was removed").await?;
 
     cut_link(&cluster, &link).await?;
     application.has_lost_nothing().await?;
