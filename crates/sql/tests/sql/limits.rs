@@ -59,18 +59,19 @@ fn huge_deep_and_exploding_statements_are_refused() {
 
 #[test]
 fn a_kill_ends_a_statement_that_sqlite_is_still_compiling() {
-    // Each level doubles the expression. The statement reads no row, so it is never checked while it runs.
-    let level = |n: usize| format!(", t{} AS (SELECT a + a AS a FROM t{n})", n + 1);
-    let levels = String::from_iter((0..14).map(level));
-    let query =
-        format!("WITH t0 AS (SELECT version AS a FROM kv WHERE `key` = 'none'){levels} SELECT a FROM t14");
+    // SQLite compiles the list once for each use. No row is read, so nothing is checked while the statement runs.
+    let list = String::from_iter((0..2_000).map(|number| format!(", {number}")));
+    let table = format!("SELECT version IN (version{list}) AS a FROM kv WHERE `key` = 'none'");
+    let query = |uses| format!("WITH t AS ({table}) SELECT CONCAT({}'') FROM t", "a, ".repeat(uses));
 
     let mut client = Client::new();
-    for sql in [query.clone(), format!("EXPLAIN {query}"), format!("SET @a = ({query})")] {
-        client.source.checks_left.set(Some(50));
-        assert_eq!(client.error(&sql).code, 1317, "{sql}");
-        client.source.checks_left.set(None);
-        assert_eq!(client.rows("SELECT 1"), ["1"]);
+    for form in ["?", "EXPLAIN ?", "SET @a = (?)"] {
+        client.source.checks_left.set(Some(1_000_000));
+        client.run(&form.replace('?', &query(1)), &[]).expect("is valid");
+        let checks_for_one_use = 1_000_000 - client.source.checks_left.get().expect("was set");
+
+        client.source.checks_left.set(Some(checks_for_one_use + 250));
+        assert_eq!(client.error(&form.replace('?', &query(50))).code, 1317, "{form}");
     }
 }
 
@@ -128,14 +129,14 @@ fn a_sort_may_use_memory_up_to_the_limit() {
         assert!(error.message.contains("more memory"), "{error}");
     }
 
-    // Each cursor keeps its bounds until the statement ends.
+    // Each cursor keeps its bounds until the statement ends. SQLite's own copies of six bounds would still fit.
     let bounds = "SELECT CAST(REPEAT('a', 4000000 + 0 * shard) AS BINARY) bound FROM queues LIMIT 1";
     let subqueries = |count| {
         let subquery = "EXISTS(SELECT 1 FROM kv WHERE kv.key < t.bound), ";
         format!("SELECT {}1 FROM ({bounds}) t", subquery.repeat(count))
     };
     assert_eq!(client.rows(&subqueries(1)).len(), 1);
-    assert!(client.error(&subqueries(20)).message.contains("more memory"));
+    assert!(client.error(&subqueries(6)).message.contains("more memory"));
 
     let ten_megabytes =
         format!("{ENDLESS} SELECT COUNT(*) FROM (SELECT {wide} FROM r LIMIT 1000) t GROUP BY wide");
