@@ -86,10 +86,30 @@ impl Client {
     /// `NotFound` if nothing is known about the task any more. `Unavailable` or `OutcomeUnknown` if the cluster does
     /// not answer when the timeout is over, or has not answered for about a minute. Any other kind.
     pub async fn wait(&self, id: TaskId, timeout: Option<Duration>) -> Result<WaitResult, Error> {
+        self.wait_or_infer(id, timeout, false).await
+    }
+
+    /// Returns a task's outcome as a new dependent would see it: a task that is gone has succeeded, unless the cluster
+    /// has any record that it may have failed. This is for `z4t task import`.
+    ///
+    /// # Errors
+    /// `NotFound` if the outcome is unknown. Any other kind.
+    #[doc(hidden)]
+    pub async fn dependency_outcome(&self, id: TaskId) -> Result<WaitResult, Error> {
+        self.wait_or_infer(id, Some(Duration::ZERO), true).await
+    }
+
+    /// With `was_open`, the server infers the success of a task that is gone, however old it is.
+    async fn wait_or_infer(
+        &self,
+        id: TaskId,
+        timeout: Option<Duration>,
+        mut was_open: bool,
+    ) -> Result<WaitResult, Error> {
         let began = Instant::now();
         let left = || timeout.map_or(ROUND, |timeout| timeout.saturating_sub(began.elapsed()).min(ROUND));
         // A client that fails fast first finds out whether there is a server. After that, it is as patient as others.
-        let (mut fail_fast, mut has_failed, mut was_open) = (self.fails_fast(), false, false);
+        let (mut fail_fast, mut has_failed) = (self.fails_fast(), false);
         loop {
             let until = Instant::now() + if fail_fast { Duration::ZERO } else { left() };
             let send = |channel, mut request: tonic::Request<v1::WaitTaskRequest>| async move {

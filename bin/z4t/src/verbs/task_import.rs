@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read};
-use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -31,8 +30,8 @@ const NO_TASKS: &str = "nothing was imported: the input has no tasks; give a fil
 const MISSING: &str = "was not imported and is not in this cluster, so its outcome is unknown; import it, or \
     remove it from `after`. If the file comes from this cluster, say so with `z4t task import --life`";
 const REFUSED: &str = "was refused, so this task is not imported either; import both again";
-const REMOVED: &str = "was cancelled or purged, so this task would run without waiting for it; import the \
-    dependency first, or remove it from `after`";
+const RELEASES: &str = "so this task would run without waiting for it; import the dependency first, or remove it \
+    from `after` to let this task run";
 const IN_TRANSIT: &str = "this task was in transit when its removal was interrupted. If it has not arrived in its \
     destination queue, delete the `?` before it, and import this line again";
 
@@ -358,28 +357,38 @@ impl Importer {
                     }
                 }
             }
-            if head.runs_after_failure && self.expects_other_files && self.was_removed(new).await? {
-                return Ok(Some(format!("dependency {old} {REMOVED}")));
+            if head.runs_after_failure
+                && self.expects_other_files
+                && let Some(fate) = self.possible_removal(new).await?
+            {
+                return Ok(Some(format!("dependency {old} {fate}, {RELEASES}")));
             }
         }
         Ok(None)
     }
 
-    /// Returns whether a task was cancelled or purged, or the cluster can no longer rule that out.
-    async fn was_removed(&mut self, id: TaskId) -> Result<bool, Failure> {
+    /// Returns what we know about a task, if it was cancelled or purged, or may have been.
+    async fn possible_removal(&mut self, id: TaskId) -> Result<Option<&'static str>, Failure> {
         if self.unremoved.contains(&id) {
-            return Ok(false);
+            return Ok(None);
         }
-        match self.client.wait(id, Some(Duration::ZERO)).await {
-            Ok(WaitResult::Cancelled { .. }) => Ok(true),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
-            Err(error) if error.kind() != ErrorKind::Denied => Err(error.into()),
-            // If we may not see the dependency, the host refuses the task.
-            _ => {
-                self.unremoved.insert(id);
-                Ok(false)
-            }
+
+        // A dead task counts as cancelled once it has moved to its dead-letter queue.
+        let has_moved =
+            async || self.client.get(id).await.is_ok_and(|task| task.metadata.contains_key(labels::MOVED_TO));
+        let fate = match self.client.dependency_outcome(id).await {
+            Ok(WaitResult::Cancelled { .. }) => (!has_moved().await).then_some("was cancelled or purged"),
+            Ok(_) => None,
+            Err(error) => match error.kind() {
+                ErrorKind::NotFound => Some("is gone and may have been purged"),
+                ErrorKind::Denied => Some("is in a queue that you may not read, and may have been purged"),
+                _ => return Err(error.into()),
+            },
+        };
+        if fate.is_none() {
+            self.unremoved.insert(id);
         }
+        Ok(fate)
     }
 
     /// Returns whether an earlier import has brought a task back.

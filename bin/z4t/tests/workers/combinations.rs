@@ -226,6 +226,19 @@ z4t task export cleanups | grep '"state":"blocked"'
 }
 
 #[tokio::test]
+async fn a_task_that_runs_after_a_failure_comes_back_if_its_dependency_has_died() {
+    const UNDO: &str = r#"
+z4t queue create backups --max-attempts 1 --dead-letter-queue failed
+z4t task push cleanups '' --after $(z4t task push backups '') --on-failure run
+z4t queue purge cleanups --all --yes --save undo 2> said
+z4t consume backups --count 1 --exec false || true
+until z4t task export failed | grep -q . && ! z4t task export backups | grep -q '"dead"'; do :; done
+z4t task import undo $(grep -o -e '--life .*' said)
+"#;
+    assert_eq!(Cluster::start(1).await.bash(UNDO, ""), Ok(()));
+}
+
+#[tokio::test]
 async fn an_import_refuses_the_dependents_of_a_bad_line() {
     // The target has used the counters of these tasks, so a missing one looks done.
     const IMPORT: &str = r#"
