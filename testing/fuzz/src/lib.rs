@@ -12,6 +12,10 @@
 //! - libFuzzer watches only this crate, with the files that it includes. Code in other crates runs, but does not guide
 //!   it.
 
+// `cargo test NAME` builds this library's unit tests despite `test = false`. Those of the included files don't compile
+// here.
+#![cfg(not(test))]
+
 mod targets;
 
 // The included files look for each other at the root of the crate.
