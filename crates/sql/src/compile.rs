@@ -19,6 +19,7 @@ mod arithmetic;
 mod assignments;
 mod calls;
 mod conditions;
+mod expansion;
 mod expressions;
 mod from;
 mod preview;

@@ -108,7 +108,7 @@ impl Compiler<'_> {
                 Relation::new(
                     &format!("({})", block.sql()),
                     number,
-                    seen_as(number, &alias.name.value, &rename(block.items, alias)?),
+                    seen_as(number, &alias.name.value, &rename(block.items, alias)?, &mut self.column_sizes)?,
                 )
             }
             TableFactor::Derived { alias: None, .. } => {
@@ -133,7 +133,7 @@ impl Compiler<'_> {
                 return Ok(Relation::new(
                     &format!("w{}", table.number),
                     number,
-                    seen_as(number, alias, &table.fields),
+                    seen_as(number, alias, &table.fields, &mut self.column_sizes)?,
                 ));
             }
             if name.eq_ignore_ascii_case("dual") {

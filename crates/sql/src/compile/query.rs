@@ -8,6 +8,7 @@ use sqlparser::ast::{
     SetQuantifier, TableAlias, Value,
 };
 
+use super::expansion::ColumnSizes;
 use super::scope::{CommonTable, Compiler, Condition, Context, Field, Scope, find, refuse_any};
 use super::task_keys::TaskKeys;
 use super::typed::{TypedExpr, common_type};
@@ -37,12 +38,9 @@ pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Re
         block = compiler.limited_query(&query, default_limit)?;
     }
     let columns = block.items.iter().map(Field::column).collect();
-    Ok(CompiledQuery {
-        sql: block.sql(),
-        columns,
-        limited: query.limit_clause.is_some(),
-        conditions: compiler.conditions,
-    })
+    let sql = block.sql();
+    compiler.column_sizes.check(&sql)?;
+    Ok(CompiledQuery { sql, columns, limited: query.limit_clause.is_some(), conditions: compiler.conditions })
 }
 
 /// A compiled query: what comes before the select list, the list, and what follows it.
@@ -83,13 +81,20 @@ impl QueryBlock {
 }
 
 /// Returns the columns of a query as they are seen from outside, where it is the table with this number.
-pub(super) fn seen_as(number: usize, table: &str, items: &[Field]) -> Vec<Field> {
+pub(super) fn seen_as(
+    number: usize,
+    table: &str,
+    items: &[Field],
+    sizes: &mut ColumnSizes,
+) -> Result<Vec<Field>> {
     let field = |(at, item): (usize, &Field)| Field {
         table: table.to_owned(),
         name: item.name.clone(),
         value: TypedExpr { origin: item.value.origin, ..item.value.passed_on(format!("t{number}.c{at}")) },
     };
-    items.iter().enumerate().map(field).collect()
+    let columns = Vec::from_iter(items.iter().enumerate().map(field));
+    sizes.define(&columns, items)?;
+    Ok(columns)
 }
 
 /// Every column carries a copy of these names, so they must be short.
@@ -181,7 +186,7 @@ impl Compiler<'_> {
         let number = self.next_table();
         Ok(QueryBlock {
             head: "SELECT".to_owned(),
-            items: seen_as(number, "", items),
+            items: seen_as(number, "", items, &mut self.column_sizes)?,
             tail: format!(" FROM ({sql}) AS t{number}"),
         })
     }
@@ -267,10 +272,12 @@ impl Compiler<'_> {
                         return refuse(format!("{op} together with COLLATE: use UNION ALL, or LOWER()"));
                     }
                 }
-                self.wrap(
+                let block = self.wrap(
                     &format!("{} {} {}", left.sql(), set_operator(op, set_quantifier)?, right.sql()),
                     &left.items,
-                )?
+                )?;
+                self.column_sizes.define(&block.items, &right.items)?;
+                block
             }
             other => return refuse(other),
         };

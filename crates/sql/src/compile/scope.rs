@@ -6,6 +6,7 @@
 use sqlparser::ast::{Ident, NamedWindowDefinition, ObjectName};
 
 use super::assignments::Assignments;
+use super::expansion::ColumnSizes;
 use super::rollup::Rollup;
 use super::task_keys::TaskKeys;
 use super::typed::{ColumnOrigin, TypedExpr};
@@ -110,6 +111,7 @@ pub(super) struct Compiler<'a> {
     pub(super) conditions: Vec<Condition>,
     pub(super) task_keys: TaskKeys,
     pub(super) assignments: Assignments,
+    pub(super) column_sizes: ColumnSizes,
     /// How deep in an expression the compiler is.
     pub(super) depth: usize,
     tables: usize,
@@ -127,6 +129,7 @@ impl<'a> Compiler<'a> {
             conditions,
             task_keys,
             assignments: Assignments::default(),
+            column_sizes: ColumnSizes::default(),
             depth: 0,
             tables: 0,
             output_bytes: 0,

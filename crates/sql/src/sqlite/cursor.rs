@@ -34,6 +34,7 @@ thread_local! {
 pub(crate) struct Reads {
     /// All plans that SQLite considered. It names the chosen ones by their index.
     pub(crate) plans: Vec<Plan>,
+    plan_memory: Reservation,
     /// For EXPLAIN: the scans that were asked for, each with the index of its plan.
     pub(crate) explained: Option<Vec<(usize, ScanRequest)>>,
     /// A number for each queue, from which row ids are made.
@@ -45,6 +46,13 @@ impl Reads {
     pub(crate) fn start(rows_max: u64, explain: bool) {
         ROWS_LEFT.set(rows_max);
         READS.set(Self { explained: explain.then(Vec::new), ..Self::default() });
+    }
+
+    /// Keeps a plan until the statement ends, and returns its index.
+    pub(super) fn add_plan(&mut self, plan: Plan) -> Result<usize> {
+        self.plan_memory.grow(plan.bytes())?;
+        self.plans.push(plan);
+        Ok(self.plans.len() - 1)
     }
 }
 

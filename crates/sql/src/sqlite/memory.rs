@@ -61,10 +61,16 @@ pub(super) struct Reservation(c_int);
 
 impl Reservation {
     pub(super) fn new(bytes: usize) -> Result<Self> {
-        let bytes = c_int::try_from(bytes).ok().filter(|bytes| has_room(*bytes));
-        let bytes = bytes.ok_or_else(Error::out_of_memory)?;
+        let mut reservation = Self::default();
+        reservation.grow(bytes).map(|()| reservation)
+    }
+
+    pub(super) fn grow(&mut self, bytes: usize) -> Result<()> {
+        let fits = |bytes: &c_int| has_room(*bytes) && self.0.checked_add(*bytes).is_some();
+        let bytes = c_int::try_from(bytes).ok().filter(fits).ok_or_else(Error::out_of_memory)?;
         count(bytes);
-        Ok(Self(bytes))
+        self.0 += bytes;
+        Ok(())
     }
 }
 
@@ -77,7 +83,7 @@ impl Drop for Reservation {
 /// Compiles a statement, unless it is killed or runs out of time first.
 ///
 /// A short statement can take minutes to compile, and SQLite rarely calls its progress handler meanwhile. However, it
-/// allocates all the time, and gives up as soon as that fails.
+/// gives up as soon as an allocation fails. `compile/expansion.rs` bounds the loops in which it doesn't allocate.
 pub(crate) fn prepare<'a>(connection: &'a Connection, sql: &str) -> Result<Statement<'a>> {
     UNTIL_CHECK.set(Some(ALLOCATIONS_PER_CHECK));
     let statement = connection.prepare(sql);

@@ -147,6 +147,11 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Returns how much memory the plan takes.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.terms.capacity() * size_of::<Term>()
+    }
+
     /// Returns the columns whose conditions become bounds.
     pub(crate) fn bounded_columns(&self) -> BTreeSet<usize> {
         self.terms

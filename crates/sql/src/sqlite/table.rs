@@ -63,10 +63,7 @@ unsafe impl VTab for VirtualTable {
         callback(|| {
             running::check()?;
             let plan = Plan::choose(self.table, info)?;
-            READS.with_borrow_mut(|reads| {
-                info.set_idx_num(reads.plans.len() as c_int);
-                reads.plans.push(plan);
-            });
+            info.set_idx_num(READS.with_borrow_mut(|reads| reads.add_plan(plan))? as c_int);
             Ok(true)
         })
     }
