@@ -109,7 +109,7 @@ impl Cluster {
             registry.hosts.iter().filter(|host| !host.is_member() && registry.holds_replicas(&host.id));
         let mut peers = None;
         let mut warnings = Vec::new();
-        for host in leaving {
+        for host in leaving.filter(|host| host.id != self.config.host) {
             let unled = registry
                 .shards
                 .iter()

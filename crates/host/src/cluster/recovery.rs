@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use z4_multiraft::IncidentKind;
 use z4_registry::{Registry, RegistryCommand};
-use z4_transport::{Error as TransportError, RefusalReason};
+use z4_transport::{Error as TransportError, HandshakeRefusal, RefusalReason};
 use z4_types::alerts::{Alert, Condition};
 use z4_types::{HostId, ShardId};
 
@@ -154,15 +154,16 @@ impl Cluster {
         for address in addresses.into_iter().cloned() {
             let this = Arc::clone(self);
             greetings.spawn(async move {
-                let (peer, _) =
-                    this.ask(&address, None, PeerRequest::Greet(()), QUESTION_TIMEOUT).await.ok()?;
-                Some((peer, address))
+                match this.ask(&address, None, PeerRequest::Greet(()), QUESTION_TIMEOUT).await.ok()? {
+                    (peer, PeerResponse::Greeting(greeting)) => Some((peer, greeting, address)),
+                    _ => None,
+                }
             });
         }
 
         // Anybody may answer at such an address. We believe only a member with the right data directory.
         let mut found = before.clone();
-        for (peer, address) in greetings.join_all().await.into_iter().flatten() {
+        for (peer, greeting, address) in greetings.join_all().await.into_iter().flatten() {
             if peer.cluster != self.identity().cluster {
                 continue;
             }
@@ -171,8 +172,15 @@ impl Cluster {
                     tracing::info!(host = %peer.host, address, "a member was found at another address");
                     found.insert(peer.host, address);
                 }
-                Err(refusal) if refusal.reason != RefusalReason::Removed => self.ask_for_registry(&peer),
-                _ => {}
+                Ok(()) => {}
+                Err(refusal) if refusal.reason == RefusalReason::Removed => {}
+
+                // We never connect to this host, so it has no other chance to refuse us.
+                Err(_) if greeting.floor_after_your_removal.is_some() => {
+                    let text = format!("host {} says so", peer.host);
+                    self.note_removal(&peer.host, &HandshakeRefusal::new(RefusalReason::Removed, text));
+                }
+                Err(_) => self.ask_for_registry(&peer),
             }
         }
 
@@ -217,6 +225,15 @@ impl Cluster {
         let mut peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
         peers.retain(|_, peer| peer.urgent.connected || peer.from_urgent.connected);
         peers.into_keys().collect()
+    }
+
+    /// Returns a connected member whose data directory is too new for our own registry to list it.
+    pub(crate) fn newer_member(&self) -> Option<HostId> {
+        let registry = self.registry();
+        let shown = self.unknown_peers.shown(&registry)?;
+        let connected = self.connected_hosts();
+        let mut newer = shown.members().filter(|host| registry.admit(&host.id, host.instance).is_err());
+        newer.find(|host| connected.contains(&host.id)).map(|host| host.id.clone())
     }
 
     pub(crate) async fn look_for(&self, host: &HostId) -> Result<Reachability, Error> {

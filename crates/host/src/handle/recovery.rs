@@ -32,6 +32,12 @@ impl HostHandle {
         self.cluster()?.look_for(host).await
     }
 
+    /// Returns a running member that has joined while this host was away, if this host's registry still lacks it.
+    #[must_use]
+    pub fn newer_member(&self) -> Option<HostId> {
+        self.cluster().ok()?.newer_member()
+    }
+
     /// Returns whether this host is a copy that has not finished becoming a cluster of its own (ADR-0076).
     #[must_use]
     pub fn is_forking(&self) -> bool {
@@ -124,7 +130,8 @@ impl HostHandle {
     pub fn majority_advice(&self) -> Option<String> {
         let overview = self.overview();
         let lost = overview.needed_hosts(&self.cluster().ok()?.connected_hosts());
-        if lost.is_empty() {
+        // The members refuse a removed host, so to that host they all seem lost.
+        if lost.is_empty() || self.is_removed() {
             return None;
         }
 

@@ -1,6 +1,7 @@
 //! Runs three hosts in one process, with real sockets and disks. They form a cluster, add a host, lose a host, and
 //! lose a disk.
 
+mod absence;
 mod addresses;
 mod bootstrap;
 

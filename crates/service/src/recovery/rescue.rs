@@ -107,6 +107,7 @@ impl RecoveryApi<'_> {
         if !self.0.handle().registry().is_known() {
             return Err(z4_host::Error::NotJoined.into());
         }
+        self.require_current_member()?;
         if let Some(host) = lost.iter().find(|host| self.0.handle().registry().host(host).is_none()) {
             return Err(refusal(format!("there is no host {host}; `z4t host list` shows the hosts")));
         }
@@ -117,6 +118,25 @@ impl RecoveryApi<'_> {
         }
         self.require_current_registry(lost).await?;
         self.census(lost, &FencedHosts::new()).await
+    }
+
+    /// Refuses if the cluster has gone on without this host. A census asks only the members that this host knows.
+    fn require_current_member(self) -> Result<(), Failure> {
+        let handle = self.0.handle();
+        if handle.is_removed() {
+            return Err(refusal(format!(
+                "host {} was removed from the cluster, so a rescue here would create a second cluster with old data. \
+                 Use -t to choose a member. If all members are permanently lost, restart this host first",
+                handle.identity().host
+            )));
+        }
+        match handle.newer_member() {
+            None => Ok(()),
+            Some(host) => Err(refusal(format!(
+                "host {host} joined while this host was away, and may have newer data; use -t to run this command on \
+                 {host}"
+            ))),
+        }
     }
 
     /// Refuses if a survivor has a better replica of the registry than all that we know of. A census would overlook
