@@ -51,9 +51,9 @@ impl Machines {
     async fn refuses_rescue(&self, words: &str) {
         let lost = [0, 1].map(|at| self.all[at].id());
         let session = self.all[ABSENT].session();
-        until("it refuses a rescue", async || {
-            let plan = session.call().recovery().plan_rescue(&lost).await;
-            plan.is_err_and(|failure| failure.message.contains(words))
+        until("it refuses a rescue", async || match session.call().recovery().plan_rescue(&lost).await {
+            Err(failure) if failure.message.contains(words) => Ok(Some(())),
+            other => Err(format!("{other:?}")),
         })
         .await;
     }
@@ -90,7 +90,12 @@ async fn a_removed_host_learns_that_from_a_member_that_it_has_never_met() {
 async fn a_rescue_does_not_overlook_a_survivor_that_joined_while_its_host_was_away() {
     let mut machines = Machines::with_one_absent().await;
     machines.add(3).await;
-    machines.have_voters(3).await;
+    let newcomer = machines.all[3].handle();
+    until("it votes in every shard", async || {
+        let replicas = newcomer.replicas().await.expect("it runs");
+        replicas.iter().filter(|status| status.membership.voters.contains(&status.replica)).count() == 3
+    })
+    .await;
     machines.all[0].kill();
     machines.all[1].kill();
     machines.all[ABSENT].start();

@@ -13,7 +13,7 @@ const REFERENCE: &str = include_str!("../../../../docs/reference/sql-dialect.md"
 const INTERRUPTED: u16 = 1317;
 const LIMIT: u16 = 1041;
 
-fn with_large_stack(test: impl FnOnce() + Send + 'static) {
+pub(crate) fn with_large_stack(test: impl FnOnce() + Send + 'static) {
     std::thread::Builder::new().stack_size(STACK_BYTES).spawn(test).unwrap().join().unwrap();
 }
 

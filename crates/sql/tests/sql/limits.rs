@@ -2,6 +2,7 @@
 
 use z4_sql::{STACK_BYTES, StatementLimits, limit_memory};
 
+use crate::costs::with_large_stack;
 use crate::fixture::{Client, lines};
 
 const ENDLESS: &str = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r)";
@@ -60,7 +61,7 @@ fn huge_deep_and_exploding_statements_are_refused() {
 #[test]
 fn a_kill_ends_a_statement_that_sqlite_is_still_compiling() {
     // SQLite compiles the list once for each use. No row is read, so nothing is checked while the statement runs.
-    let list = String::from_iter((0..2_000).map(|number| format!(", {number}")));
+    let list = String::from_iter((0..800).map(|number| format!(", {number}")));
     let table = format!("SELECT version IN (version{list}) AS a FROM kv WHERE `key` = 'none'");
     let query = |uses| format!("WITH t AS ({table}) SELECT CONCAT({}'') FROM t", "a, ".repeat(uses));
 
@@ -70,36 +71,38 @@ fn a_kill_ends_a_statement_that_sqlite_is_still_compiling() {
         client.run(&form.replace('?', &query(1)), &[]).expect("is valid");
         let checks_for_one_use = 1_000_000 - client.source.checks_left.get().expect("was set");
 
-        client.source.checks_left.set(Some(checks_for_one_use + 15));
-        assert_eq!(client.error(&form.replace('?', &query(5))).code, 1317, "{form}");
+        client.source.checks_left.set(Some(checks_for_one_use + 12));
+        assert_eq!(client.error(&form.replace('?', &query(6))).code, 1317, "{form}");
     }
 }
 
 #[test]
 fn a_statement_that_sqlite_would_expand_exponentially_is_refused() {
-    let mut client = Client::new();
-    let mut failures = Vec::new();
-    for doubled in ["a AND a", "a OR a", "a + a", "a IN (a, 1)", "IF(a, a, 1)", "(SELECT a + a)"] {
-        for level in [
-            "SELECT ? AS a FROM (#) t",
-            "WITH w AS (#) SELECT ? AS a FROM w",
-            "SELECT * FROM (SELECT ? AS a FROM (#) t) u",
-            "SELECT 1 AS a UNION ALL SELECT ? FROM (#) t",
-        ] {
-            let nest = |inner: String, _| level.replace('?', doubled).replace('#', &inner);
-            let query = |levels| (0..levels).fold("SELECT version > 0 AS a FROM kv".to_owned(), nest);
-            client.rows(&query(3));
+    with_large_stack(|| {
+        let mut client = Client::new();
+        let mut failures = Vec::new();
+        for doubled in ["a AND a", "a OR a", "a + a", "a IN (a, 1)", "IF(a, a, 1)", "(SELECT a + a)"] {
+            for level in [
+                "SELECT ? AS a FROM (#) t",
+                "WITH w AS (#) SELECT ? AS a FROM w",
+                "SELECT * FROM (SELECT ? AS a FROM (#) t) u",
+                "SELECT 1 AS a UNION ALL SELECT ? FROM (#) t",
+            ] {
+                let nest = |inner: String, _| level.replace('?', doubled).replace('#', &inner);
+                let query = |levels| (0..levels).fold("SELECT version > 0 AS a FROM kv".to_owned(), nest);
+                client.rows(&query(3));
 
-            // A kill ends the statements that get as far as SQLite.
-            client.source.checks_left.set(Some(2_000));
-            let error = client.run(&query(14), &[]).err();
-            client.source.checks_left.set(None);
-            if !error.is_some_and(|error| error.message.contains("reuses large expressions")) {
-                failures.push((doubled, level));
+                // A kill ends the statements that get as far as SQLite.
+                client.source.checks_left.set(Some(2_000));
+                let error = client.run(&query(14), &[]).err();
+                client.source.checks_left.set(None);
+                if !error.is_some_and(|error| error.message.contains("reuses large expressions")) {
+                    failures.push((doubled, level));
+                }
             }
         }
-    }
-    assert_eq!(failures, []);
+        assert_eq!(failures, []);
+    });
 }
 
 #[test]
