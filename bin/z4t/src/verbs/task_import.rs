@@ -5,8 +5,8 @@
 //!
 //! A host assumes that a missing task has succeeded if it could have issued that ID. That is
 //! true only of its own history. So we refuse a foreign task whose dependency is neither imported nor stored. We also
-//! refuse the dependents of a refused line: a host would take the removal for a failure, and could let them run. For the
-//! same reason, a task that runs after a failure needs its removed dependencies back first.
+//! refuse the dependents of a refused line: a host would take the removal for a failure, and could let them run. For
+//! the same reason, a task that runs after a failure needs its removed dependencies back first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read};
