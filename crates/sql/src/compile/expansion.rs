@@ -1,14 +1,13 @@
-//! Limits how much a statement can grow inside SQLite.
+//! Limits how large a statement can become inside SQLite.
 //!
-//! SQLite replaces each use of a subquery's column with that column's expression. So twenty nested subqueries of the
-//! form `SELECT a AND a AS a` become a million conditions. Some of its planner's loops take quadratic time, and cannot
-//! be interrupted (P18). We therefore estimate the growth first.
-//!
-//! The unit is the *operand*: a column, or an item of a list. We count them in the compiled text, where every column
-//! has the form `t1.c2`.
+//! SQLite replaces each use of a subquery's column with that column's expression, and we do the same with aliases. So
+//! twenty nested subqueries of the form `SELECT a AND a AS a` become a million conditions. Some loops of SQLite's
+//! planner take quadratic time, and cannot be interrupted (P18). We therefore count first how many uses of columns the
+//! expanded statement has. In the compiled text, every column has the form `t1.c2`.
 //!
 //! # Caveats
-//! - The estimate is an upper bound. It includes subqueries that SQLite doesn't expand, and commas in strings.
+//! - The count is an estimate. It includes subqueries that SQLite doesn't expand. It leaves out columns that a subquery
+//!   only passes on, because a long UNION does that at each of its parts.
 
 use std::collections::BTreeMap;
 
@@ -16,42 +15,53 @@ use super::scope::Field;
 use crate::error::{Error, Result};
 use crate::running;
 
-/// How many operands a statement may gain. A large report gains a few hundred.
-const GROWTH_MAX: usize = 10_000;
+/// How many uses of columns the expanded statement may have. A large report has a few thousand.
+const COLUMN_USES_MAX: usize = 20_000;
 
-/// For each column of a subquery or common table, the number of operands that replace it.
+/// For each column of a subquery or common table, the number of column uses that replace it.
 #[derive(Default)]
 pub(super) struct ColumnSizes(BTreeMap<String, usize>);
 
 impl ColumnSizes {
-    /// Notes that the columns of a table stand for these expressions. A UNION does this for each of its parts.
+    /// Notes that the columns of a table stand for these expressions. Of the parts of a UNION, the largest counts,
+    /// because SQLite plans each part separately.
     pub(super) fn define(&mut self, columns: &[Field], expressions: &[Field]) -> Result<()> {
         for (column, expression) in columns.iter().zip(expressions) {
-            let sql = &expression.value.sql;
-            running::spend(sql.len())?;
-            let operands = self.sizes_in(sql).fold(sql.matches(',').count(), usize::saturating_add);
-
-            let size = self.0.entry(column.value.sql.clone()).or_default();
-            *size = size.saturating_add(operands.max(1));
+            running::spend(expression.value.sql.len())?;
+            let new_size = self.size_of(&expression.value.sql);
+            let size = self.0.entry(column.value.sql.clone()).or_insert(1);
+            *size = new_size.max(*size);
         }
         Ok(())
     }
 
-    /// Refuses a compiled statement that would grow too much.
-    pub(super) fn check(&self, sql: &str) -> Result<()> {
-        let growth = self.sizes_in(sql).map(|size| size - 1).fold(0, usize::saturating_add);
-        if growth > GROWTH_MAX {
+    /// Refuses a compiled statement that would become too large. `result` is its outermost select list.
+    pub(super) fn check(&self, sql: &str, result: &[Field]) -> Result<()> {
+        // Every item of a select list ends with an alias such as ` AS c0`.
+        let parts = sql.split(" AS c").map(|part| {
+            part.rsplit_once(' ').filter(|(_, last)| is_column(last)).map_or(part, |(before, _)| before)
+        });
+        let passed_on = result.iter().map(|item| item.value.sql.as_str()).filter(|sql| is_column(sql));
+        let uses = parts.chain(passed_on).map(|part| self.size_of(part)).fold(0, usize::saturating_add);
+
+        if uses > COLUMN_USES_MAX {
             return Err(Error::limit(
-                "the statement is too complex, because it reuses large expressions from subqueries too often: simplify it",
+                "the statement is too complex, because it reuses large expressions too often through aliases or \
+                 subqueries: simplify it",
             ));
         }
         Ok(())
     }
 
-    /// Returns the size of each column that `sql` uses, once for each use.
-    fn sizes_in(&self, sql: &str) -> impl Iterator<Item = usize> {
+    fn size_of(&self, sql: &str) -> usize {
         let words = sql.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');
-        let columns = words.filter(|word| word.starts_with('t') && word.contains(".c"));
-        columns.map(|column| self.0.get(column).copied().unwrap_or(1))
+        let sizes =
+            words.filter(|word| is_column(word)).map(|column| self.0.get(column).copied().unwrap_or(1));
+        sizes.fold(0, usize::saturating_add)
     }
+}
+
+fn is_column(word: &str) -> bool {
+    let numbers = word.strip_prefix('t').and_then(|rest| rest.split_once(".c"));
+    numbers.is_some_and(|(table, column)| table.parse::<usize>().is_ok() && column.parse::<usize>().is_ok())
 }

@@ -130,11 +130,9 @@ impl Compiler<'_> {
                 self.common_tables.iter_mut().rfind(|table| table.name.eq_ignore_ascii_case(name))
             {
                 table.used = true;
-                return Ok(Relation::new(
-                    &format!("w{}", table.number),
-                    number,
-                    seen_as(number, alias, &table.fields, &mut self.column_sizes)?,
-                ));
+                let columns = seen_as(number, alias, &table.fields, &mut self.column_sizes)?;
+                self.column_sizes.define(&columns, &table.second_part)?;
+                return Ok(Relation::new(&format!("w{}", table.number), number, columns));
             }
             if name.eq_ignore_ascii_case("dual") {
                 return Ok(Relation::new("(SELECT 1)", number, Vec::new()));

@@ -39,7 +39,7 @@ pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Re
     }
     let columns = block.items.iter().map(Field::column).collect();
     let sql = block.sql();
-    compiler.column_sizes.check(&sql)?;
+    compiler.column_sizes.check(&sql, &block.items)?;
     Ok(CompiledQuery { sql, columns, limited: query.limit_clause.is_some(), conditions: compiler.conditions })
 }
 
@@ -203,6 +203,7 @@ impl Compiler<'_> {
                 name,
                 number,
                 fields: rename(first.items.clone(), &table.alias)?,
+                second_part: Vec::new(),
                 used: false,
             });
             let mut next = self.body(right, &[])?;
@@ -216,6 +217,7 @@ impl Compiler<'_> {
             first.convert(&types)?;
             next.convert(&types)?;
             own.fields = rename(first.items.clone(), &table.alias)?;
+            own.second_part.clone_from(&next.items);
             return Ok(format!(
                 "w{number} AS ({} {} {})",
                 first.sql(),
@@ -229,6 +231,7 @@ impl Compiler<'_> {
             name,
             number,
             fields: rename(block.items, &table.alias)?,
+            second_part: Vec::new(),
             used: false,
         });
         Ok(sql)

@@ -100,6 +100,8 @@ pub(super) struct CommonTable {
     pub(super) name: String,
     pub(super) number: usize,
     pub(super) fields: Vec<Field>,
+    /// The select list after the UNION of a WITH RECURSIVE.
+    pub(super) second_part: Vec<Field>,
     pub(super) used: bool,
 }
 

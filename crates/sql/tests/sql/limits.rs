@@ -61,7 +61,7 @@ fn huge_deep_and_exploding_statements_are_refused() {
 #[test]
 fn a_kill_ends_a_statement_that_sqlite_is_still_compiling() {
     // SQLite compiles the list once for each use. No row is read, so nothing is checked while the statement runs.
-    let list = String::from_iter((0..800).map(|number| format!(", {number}")));
+    let list = String::from_iter((0..2_000).map(|number| format!(", {number}")));
     let table = format!("SELECT version IN (version{list}) AS a FROM kv WHERE `key` = 'none'");
     let query = |uses| format!("WITH t AS ({table}) SELECT CONCAT({}'') FROM t", "a, ".repeat(uses));
 
@@ -71,8 +71,8 @@ fn a_kill_ends_a_statement_that_sqlite_is_still_compiling() {
         client.run(&form.replace('?', &query(1)), &[]).expect("is valid");
         let checks_for_one_use = 1_000_000 - client.source.checks_left.get().expect("was set");
 
-        client.source.checks_left.set(Some(checks_for_one_use + 12));
-        assert_eq!(client.error(&form.replace('?', &query(6))).code, 1317, "{form}");
+        client.source.checks_left.set(Some(checks_for_one_use + 250));
+        assert_eq!(client.error(&form.replace('?', &query(50))).code, 1317, "{form}");
     }
 }
 
@@ -87,6 +87,7 @@ fn a_statement_that_sqlite_would_expand_exponentially_is_refused() {
                 "WITH w AS (#) SELECT ? AS a FROM w",
                 "SELECT * FROM (SELECT ? AS a FROM (#) t) u",
                 "SELECT 1 AS a UNION ALL SELECT ? FROM (#) t",
+                "WITH RECURSIVE w AS (SELECT 1 AS a UNION ALL SELECT CAST(? AS SIGNED) FROM (#) t) SELECT a FROM w",
             ] {
                 let nest = |inner: String, _| level.replace('?', doubled).replace('#', &inner);
                 let query = |levels| (0..levels).fold("SELECT version > 0 AS a FROM kv".to_owned(), nest);
@@ -94,7 +95,7 @@ fn a_statement_that_sqlite_would_expand_exponentially_is_refused() {
 
                 // A kill ends the statements that get as far as SQLite.
                 client.source.checks_left.set(Some(2_000));
-                let error = client.run(&query(14), &[]).err();
+                let error = client.run(&query(15), &[]).err();
                 client.source.checks_left.set(None);
                 if !error.is_some_and(|error| error.message.contains("reuses large expressions")) {
                     failures.push((doubled, level));
@@ -102,6 +103,24 @@ fn a_statement_that_sqlite_would_expand_exponentially_is_refused() {
             }
         }
         assert_eq!(failures, []);
+    });
+}
+
+#[test]
+fn the_limit_on_expansion_counts_aliases_and_leaves_room_for_long_unions() {
+    with_large_stack(|| {
+        let mut client = Client::new();
+        let conjunction = |term: &str| (0..8).fold(term.to_owned(), |half, _| format!("({half} AND {half})"));
+        let aliases = format!("SELECT {} AS a FROM kv HAVING {}", conjunction("version"), conjunction("a"));
+        assert!(client.error(&aliases).message.contains("reuses large expressions"));
+
+        for part in [
+            "(SELECT * FROM all_tasks WHERE queue = 'none' LIMIT 5)",
+            "SELECT 'a,b', COUNT(*), SUM(version + lease), MAX(version) - MIN(version) FROM kv",
+            "SELECT 1, 2, 3, 4",
+        ] {
+            client.rows(&[part; 100].join(" UNION ALL "));
+        }
     });
 }
 
