@@ -230,7 +230,8 @@ impl Cluster {
     /// Returns a connected member whose data directory is too new for our own registry to list it.
     pub(crate) fn newer_member(&self) -> Option<HostId> {
         let registry = self.registry();
-        let shown = self.unknown_peers.shown(&registry)?;
+        // A rescue that has continued our own registry has already given up the one that was shown.
+        let shown = self.unknown_peers.shown(&registry).filter(|shown| shown.continues(&registry))?;
         let connected = self.connected_hosts();
         let mut newer = shown.members().filter(|host| registry.admit(&host.id, host.instance).is_err());
         newer.find(|host| connected.contains(&host.id)).map(|host| host.id.clone())

@@ -134,7 +134,7 @@ impl RecoveryApi<'_> {
             None => Ok(()),
             Some(host) => Err(refusal(format!(
                 "host {host} joined while this host was away, and may have newer data; use -t to run this command on \
-                 {host}"
+                 {host}. If the plan there continues no shard from {host}, stop {host} and run it here"
             ))),
         }
     }
