@@ -246,7 +246,7 @@ fn print_summary(report: &CrashReport, gaps: &mut [Duration], color: bool) {
     gaps.sort_unstable();
     let at = |percent| percentile(gaps, percent).as_millis();
     match gaps.len() {
-        1 => say!("  write gap     {} ms without a successful push", at(0)),
+        1 => say!("  write gap     {} ms without a successful push after the crash", at(0)),
         count => say!(
             "  write gap     p50 {} ms, p99 {} ms, max {} ms for {count} lost leaders",
             at(50),

@@ -103,7 +103,7 @@ pub(super) async fn page(visit: &PageRequest) -> Result<Page, Failure> {
     let summary = summary?;
     let mut notice = concerns(visit, &summary, &explained).unwrap_or_else(|| state(visit, &explained));
     if queue.stats.dead > 0 {
-        let failures = Span::link("See why they failed.", &Link::to("failures").with("name", name));
+        let failures = Span::link("See the failures.", &Link::to("failures").with("name", name));
         notice = notice.line([format!("It has {}.", things(queue.stats.dead, "dead task")).into(), failures]);
     }
     let page = queue.page(visit).live().add(notice);
