@@ -107,7 +107,7 @@ impl RecoveryApi<'_> {
         if !self.0.handle().registry().is_known() {
             return Err(z4_host::Error::NotJoined.into());
         }
-        self.require_current_member()?;
+        self.require_not_removed()?;
         if let Some(host) = lost.iter().find(|host| self.0.handle().registry().host(host).is_none()) {
             return Err(refusal(format!("there is no host {host}; `z4t host list` shows the hosts")));
         }
@@ -117,11 +117,11 @@ impl RecoveryApi<'_> {
             )));
         }
         self.require_current_registry(lost).await?;
+        self.require_no_newer_member()?;
         self.census(lost, &FencedHosts::new()).await
     }
 
-    /// Refuses if the cluster has gone on without this host. A census asks only the members that this host knows.
-    fn require_current_member(self) -> Result<(), Failure> {
+    fn require_not_removed(self) -> Result<(), Failure> {
         let handle = self.0.handle();
         if handle.is_removed() {
             return Err(refusal(format!(
@@ -130,7 +130,12 @@ impl RecoveryApi<'_> {
                 handle.identity().host
             )));
         }
-        match handle.newer_member() {
+        Ok(())
+    }
+
+    /// Refuses if a survivor has joined while this host was away. A census asks only the members that this host knows.
+    fn require_no_newer_member(self) -> Result<(), Failure> {
+        match self.0.handle().newer_member() {
             None => Ok(()),
             Some(host) => Err(refusal(format!(
                 "host {host} joined while this host was away, and may have newer data; use -t to run this command on \
