@@ -33,6 +33,7 @@ mod monitor;
 mod operations;
 mod orchestration;
 mod recovery;
+mod rescue_during_change;
 mod scenario;
 mod server;
 mod stale_dns;

@@ -17,18 +17,19 @@ use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
 use crate::faults::{scrub, set_links};
 use crate::operations::{any_task_shard, reshard};
 use crate::orchestration;
+use crate::rescue_during_change::rescue_during_change;
 use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
 use crate::workload::{noise, queue, request_id, ring};
 use crate::world::{Link, millis, note, one_in, random, wall, with_network};
 
 pub(crate) const DISASTERS: &[ScenarioStep] =
-    steps![restore, abandoned_restore, rescue, standby_takeover, salvage];
+    steps![restore, abandoned_restore, rescue, rescue_during_change, standby_takeover, salvage];
 
 /// These move much data, so they are drawn rarely.
 pub(crate) const COSTLY: &[ScenarioStep] = steps![large_snapshot];
 
-const ARCHIVE: &str = "archive";
+pub(crate) const ARCHIVE: &str = "archive";
 /// 8 Mbit/s with a round trip of 80 ms.
 const WIDE_AREA: Link =
     Link { latency: Duration::from_millis(40), bytes_per_second: Some(1_000_000), is_broken: false };
@@ -378,7 +379,7 @@ async fn salvage(run: &ScenarioContext) {
     assert!((40..50).contains(&left.len()), "P19: one damaged block has left {} of 50 tasks", left.len());
 }
 
-async fn store_tasks(cluster: &Cluster, tasks: usize, task_bytes: usize) -> BTreeSet<TaskId> {
+pub(crate) async fn store_tasks(cluster: &Cluster, tasks: usize, task_bytes: usize) -> BTreeSet<TaskId> {
     let mut ids = BTreeSet::new();
     while ids.len() < tasks {
         let five = [(); 5].map(|()| NewTask { payload: noise(task_bytes).into(), ..NewTask::default() });
@@ -395,7 +396,7 @@ async fn store_tasks(cluster: &Cluster, tasks: usize, task_bytes: usize) -> BTre
     ids
 }
 
-async fn lease_stored(cluster: &Cluster) -> BTreeSet<TaskId> {
+pub(crate) async fn lease_stored(cluster: &Cluster) -> BTreeSet<TaskId> {
     let request = LeaseRequest {
         tasks: 100,
         wait: Duration::from_secs(1),
