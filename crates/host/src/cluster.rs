@@ -133,8 +133,6 @@ pub(crate) struct Cluster {
     router: Arc<Router>,
     /// Unknown hosts that are being asked for their registries, and the newest registry that one of them has sent.
     unknown_peers: UnknownPeers,
-    /// The hosts that the transport connects to, with their addresses.
-    peers: Mutex<BTreeMap<HostId, String>>,
     /// The registries from which `peers` was computed.
     peers_of: Mutex<Option<Registries>>,
     /// The addresses that members have named when they connected.
@@ -222,7 +220,6 @@ impl Cluster {
             speaks,
             router,
             unknown_peers: UnknownPeers::default(),
-            peers: Mutex::default(),
             peers_of: Mutex::default(),
 
             clocks,
@@ -539,7 +536,7 @@ impl Cluster {
             }
         }
         transport.set_peers(&wanted);
-        *self.peers.lock() = wanted;
+        *self.router.peers.write() = wanted;
         *peers_of = Some((registry, shown));
     }
 

@@ -93,7 +93,9 @@ impl SurvivingReplica {
         self.applied > Index(0) && self.is_working && self.trouble.is_none()
     }
 
-    fn is_usable(&self) -> bool {
+    /// Returns whether a shard could continue from the replica.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
         self.applied > Index(0) && !self.is_stuck
     }
 

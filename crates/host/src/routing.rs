@@ -127,6 +127,8 @@ pub struct Router {
     pub(crate) reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
     /// The new addresses of members that have moved, until the registry has them too.
     pub(crate) found: RwLock<BTreeMap<HostId, String>>,
+    /// The addresses of all hosts that the transport connects to. Some may be too new for our own registry.
+    pub(crate) peers: RwLock<BTreeMap<HostId, String>>,
     /// How full the disks of the hosts were at the last pass of the controller.
     pub(crate) disks: RwLock<BTreeMap<HostId, HostDiskUsage>>,
     /// The hosts to which no more clients should be sent.
@@ -219,6 +221,7 @@ impl Router {
             offered: RwLock::default(),
             first_calls: FirstCalls::default(),
             found: RwLock::default(),
+            peers: RwLock::default(),
             disks: RwLock::default(),
             nearly_full: RwLock::default(),
             stopping: AtomicBool::new(false),

@@ -73,6 +73,12 @@ impl Registry {
         self.hosts.iter().filter(|host| host.is_member())
     }
 
+    /// Returns the members, and the removed hosts whose replicas have not all moved yet. Such a host may still vote or
+    /// lead, so whoever looks for a shard's data must ask it too.
+    pub fn hosts_with_data(&self) -> impl Iterator<Item = &HostRecord> {
+        self.hosts.iter().filter(|host| host.is_member() || self.holds_replicas(&host.id))
+    }
+
     /// Returns the hosts that can get replicas, in the order of their ids.
     pub fn active_hosts(&self) -> impl Iterator<Item = &HostRecord> {
         self.hosts.iter().filter(|host| host.is_active())

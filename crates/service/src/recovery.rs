@@ -107,9 +107,20 @@ impl RecoveryApi<'_> {
         self.0.cluster().catch_up().await
     }
 
-    /// Runs an RPC on all members. One that is frozen holds up the answer only for a few seconds.
+    /// Runs an RPC on all members.
     pub(crate) async fn everywhere<A: RpcMessage + Clone + Sync, R: RpcMessage>(
         self,
+        rpc: &Rpc<A, R>,
+        arguments: A,
+    ) -> Vec<(HostId, Result<R, Failure>)> {
+        let registry = self.0.handle().registry();
+        self.on_hosts(registry.members().collect(), rpc, arguments).await
+    }
+
+    /// Runs an RPC on some hosts. One that is frozen holds up the answer only for a few seconds.
+    async fn on_hosts<A: RpcMessage + Clone + Sync, R: RpcMessage>(
+        self,
+        hosts: Vec<&z4_host::HostRecord>,
         rpc: &Rpc<A, R>,
         arguments: A,
     ) -> Vec<(HostId, Result<R, Failure>)> {
@@ -118,8 +129,7 @@ impl RecoveryApi<'_> {
         // A standby whose link is cut must not hold up the main region.
         let silent = call.handle().silent_hosts();
         let is_asked = |host: &&z4_host::HostRecord| !(host.is_standby() && silent.contains(&host.id));
-        let hosts: Vec<_> =
-            call.handle().registry().members().filter(is_asked).map(|host| host.id.clone()).collect();
+        let hosts: Vec<_> = hosts.into_iter().filter(is_asked).map(|host| host.id.clone()).collect();
 
         let asked: Vec<_> =
             hosts.iter().map(|host| call.on_host(host, ShardId(0), rpc, arguments.clone())).collect();

@@ -94,7 +94,7 @@ impl Cluster {
     /// Returns the hosts whose clocks count here, with their addresses.
     fn clock_peers(&self) -> BTreeMap<HostId, String> {
         let registry = self.registry();
-        let mut peers = self.peers.lock().clone();
+        let mut peers = self.router.peers.read().clone();
         peers.retain(|host, _| crate::clocks::counts(&registry, &self.config.host, host));
         peers
     }

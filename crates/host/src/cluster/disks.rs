@@ -78,7 +78,7 @@ impl Cluster {
 
     /// Asks all other hosts at the same time how full their disks are. Hosts that do not answer are left out.
     pub(super) async fn ask_disks(self: &Arc<Self>) {
-        let mut peers = self.peers.lock().clone();
+        let mut peers = self.router.peers.read().clone();
         peers.remove(&self.config.host);
         let now = self.clock.monotonic_ns();
         self.disks.lock().asking(peers.keys(), now);

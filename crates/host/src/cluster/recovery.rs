@@ -227,14 +227,17 @@ impl Cluster {
         peers.into_keys().collect()
     }
 
-    /// Returns a connected member whose data directory is too new for our own registry to list it.
-    pub(crate) fn newer_member(&self) -> Option<HostId> {
+    /// See [`crate::HostHandle::newer_members`].
+    pub(crate) fn newer_members(&self) -> Vec<HostId> {
         let registry = self.registry();
         // A rescue that has continued our own registry has already given up the one that was shown.
-        let shown = self.unknown_peers.shown(&registry).filter(|shown| shown.continues(&registry))?;
-        let connected = self.connected_hosts();
-        let mut newer = shown.members().filter(|host| registry.admit(&host.id, host.instance).is_err());
-        newer.find(|host| connected.contains(&host.id)).map(|host| host.id.clone())
+        let shown = self.unknown_peers.shown(&registry).filter(|shown| shown.continues(&registry));
+        let Some(shown) = shown else { return Vec::new() };
+
+        let mut newer = self.connected_hosts();
+        newer.retain(|id| shown.hosts_with_data().any(|host| host.id == *id));
+        newer.retain(|id| registry.hosts_with_data().all(|host| host.id != *id));
+        newer.into_iter().collect()
     }
 
     pub(crate) async fn look_for(&self, host: &HostId) -> Result<Reachability, Error> {

@@ -32,10 +32,10 @@ impl HostHandle {
         self.cluster()?.look_for(host).await
     }
 
-    /// Returns a running member that has joined while this host was away, if this host's registry still lacks it.
+    /// Returns the running hosts that have joined while this host was away, and that its registry still lacks.
     #[must_use]
-    pub fn newer_member(&self) -> Option<HostId> {
-        self.cluster().ok()?.newer_member()
+    pub fn newer_members(&self) -> Vec<HostId> {
+        self.cluster().map(|cluster| cluster.newer_members()).unwrap_or_default()
     }
 
     /// Returns whether this host is a copy that has not finished becoming a cluster of its own (ADR-0076).

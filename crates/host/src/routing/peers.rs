@@ -113,7 +113,9 @@ impl Router {
         let (this, host, registry) = (Arc::clone(self), host.clone(), self.local.registry());
         let name = CallName::of(&question);
         let called = self.transport().and_then(|transport| {
-            let address = &self.address(registry.host(&host).ok_or(Error::NotLeader(shard))?);
+            let listed = registry.host(&host).map(|known| self.address(known));
+            let address =
+                &listed.or_else(|| self.peers.read().get(&host).cloned()).ok_or(Error::NotLeader(shard))?;
             Ok(transport.call(&host, address, &question.into_bytes()))
         });
         async move {

@@ -100,5 +100,5 @@ async fn a_rescue_does_not_overlook_a_survivor_that_joined_while_its_host_was_aw
     machines.all[1].kill();
     machines.all[ABSENT].start();
 
-    machines.refuses_rescue(&format!("host {} joined while", machines.all[3].id())).await;
+    machines.refuses_rescue(&format!("host {} has newer data", machines.all[3].id())).await;
 }

@@ -208,6 +208,15 @@ impl Registry {
                 .filter(|host| host.is_member())
                 .for_each(|host| host.status = HostStatus::Active);
         }
+
+        // If only hosts that were being removed have survived, their removal is called off.
+        if self.members().next().is_none() && self.has_version(ClusterVersion::THIRD) {
+            let leaving = Vec::from_iter(self.hosts_with_data().map(|host| host.id.clone()));
+            let surviving =
+                self.hosts.iter_mut().filter(|host| leaving.contains(&host.id) && !lost.contains(&host.id));
+            surviving.for_each(|host| host.status = HostStatus::Active);
+        }
+
         for mut shard in self.shards.clone().iter().cloned() {
             shard.replicas.retain(|replica| !lost.contains(&replica.host));
             if let Some(SurvivingReplicas { replicas, .. }) =

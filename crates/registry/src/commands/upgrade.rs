@@ -6,7 +6,7 @@
 
 use z4_types::{DurationMs, HostId, Millis};
 
-use crate::{FormatVersions, HostRecord, ProgramVersions, Registry, RegistryRefusal};
+use crate::{FormatVersions, ProgramVersions, Registry, RegistryRefusal};
 
 /// For how long all hosts run a new program before an upgrade finishes by itself.
 const TRIAL: DurationMs = DurationMs(24 * 3_600_000);
@@ -127,10 +127,6 @@ impl Registry {
             common.machines.entry(*kind).and_modify(|least| *least = *version.min(least)).or_insert(*version);
         }
         common
-    }
-
-    fn hosts_with_data(&self) -> impl Iterator<Item = &HostRecord> {
-        self.hosts.iter().filter(|host| host.is_member() || self.holds_replicas(&host.id))
     }
 }
 

@@ -115,7 +115,8 @@ impl ClusterApi<'_> {
 
 /// Asks all hosts once.
 async fn compare(call: CallContext<'_>, shards: &[ShardId]) -> Vec<ShardVerification> {
-    let asked: Vec<_> = call.handle().registry().members().map(|host| ask(call, host.id.clone())).collect();
+    let asked: Vec<_> =
+        call.handle().registry().hosts_with_data().map(|host| ask(call, host.id.clone())).collect();
     let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
     let digests = |shard, replica: &z4_host::Replica| match answers.get(&replica.host) {
         Some(Ok(all)) => all

@@ -95,11 +95,8 @@ impl RecoveryApi<'_> {
             handle.unmute();
         }
 
-        let hosts = Vec::from_iter(handle.registry().members().map(|host| host.id.clone()));
-        for host in hosts {
-            if !lost.contains(&host) {
-                self.0.on_host(&host, ShardId(0), &UNMUTE, ()).await?;
-            }
+        for host in self.survivors(lost) {
+            self.0.on_host(&host, ShardId(0), &UNMUTE, ()).await?;
         }
         Ok(())
     }
@@ -107,7 +104,7 @@ impl RecoveryApi<'_> {
     /// Does the same for the shards that were created after this host's disk was copied.
     async fn choose_for_later_shards(self, lost: &[HostId]) -> Result<(), Failure> {
         let registry = self.0.handle().registry();
-        for (shard, copies) in self.collect_copies(lost, &FencedHosts::new()).await? {
+        for (shard, copies) in self.collect_copies(self.survivors(lost), &FencedHosts::new()).await? {
             let is_later = registry.shard(shard).is_none() && !registry.is_deleted(shard);
             let fate = RescueAction::from_best(&copies);
             if is_later && matches!(fate, RescueAction::Continues(_)) {

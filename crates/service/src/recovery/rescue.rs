@@ -117,7 +117,6 @@ impl RecoveryApi<'_> {
             )));
         }
         self.require_current_registry(lost).await?;
-        self.require_no_newer_member()?;
         self.census(lost, &FencedHosts::new()).await
     }
 
@@ -133,36 +132,45 @@ impl RecoveryApi<'_> {
         Ok(())
     }
 
-    /// Refuses if a survivor has joined while this host was away. A census asks only the members that this host knows.
-    fn require_no_newer_member(self) -> Result<(), Failure> {
-        match self.0.handle().newer_member() {
-            None => Ok(()),
-            Some(host) => Err(refusal(format!(
-                "host {host} joined while this host was away, and may have newer data; use -t to run this command on \
-                 {host}. If the plan there continues no shard from {host}, stop {host} and run it here"
-            ))),
-        }
-    }
-
-    /// Refuses if a survivor has a better replica of the registry than all that we know of. A census would overlook
-    /// that host's replicas, and give up their data.
+    /// Refuses if the registry would continue from a replica that may list other hosts than ours does. A census would
+    /// then overlook a survivor and give up its data, or the rescue would go on without this host.
     async fn require_current_registry(self, lost: &[HostId]) -> Result<(), Failure> {
         let handle = self.0.handle();
-        let copies =
-            self.collect_copies(lost, &FencedHosts::new()).await?.remove(&ShardId(0)).unwrap_or_default();
-        let next_replica = handle.registry().next_replica;
-        let is_unknown =
-            |copy: &SurvivingReplica| copy.replica >= next_replica && copy.host != handle.identity().host;
+        let hosts = [self.survivors(lost), handle.newer_members()].concat();
+        let mut copies =
+            self.collect_copies(hosts, &FencedHosts::new()).await?.remove(&ShardId(0)).unwrap_or_default();
+        copies.retain(SurvivingReplica::is_usable);
 
+        let (own, next_replica) = (&handle.identity().host, handle.registry().next_replica);
+        let is_unknown = |copy: &SurvivingReplica| copy.replica >= next_replica && copy.host != *own;
         // Of equal logs, a known one wins.
-        match copies.iter().max_by_key(|copy| (copy.end, !is_unknown(copy))).filter(|best| is_unknown(best)) {
-            None => Ok(()),
-            Some(SurvivingReplica { host, .. }) => Err(refusal(format!(
-                "host {host} has newer data than this host knows of, so this host may run from an old copy of its \
-                 files. Use -t to run the rescue on {host}. If that is a standby, stop this host and run \
+        let Some(best) = copies.iter().max_by_key(|copy| (copy.end, !is_unknown(copy))) else {
+            return Ok(());
+        };
+
+        let host = &best.host;
+        if is_unknown(best) {
+            return Err(refusal(format!(
+                "host {host} has newer data than this host knows of, because this host was away or runs from an old \
+                 copy of its files. Use -t to run the rescue on {host}. If that is a standby, stop this host and run \
                  `z4t rescue takeover` there"
-            ))),
+            )));
         }
+
+        // A fork has chosen its copies already, and has no operator who could go to another host.
+        if copies.iter().all(|copy| copy.host != *own) && !handle.is_forking() {
+            return Err(refusal(format!(
+                "host {own} has no usable replica of the registry, for example because it has only just joined; use \
+                 -t to run this command on {host}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the hosts that should still have their replicas. Those that are being removed count too.
+    pub(super) fn survivors(self, lost: &[HostId]) -> Vec<HostId> {
+        let registry = self.0.handle().registry();
+        registry.hosts_with_data().map(|host| &host.id).filter(|host| !lost.contains(host)).cloned().collect()
     }
 
     /// Returns the hosts that are lost if the standby takes over.
@@ -339,7 +347,7 @@ impl RecoveryApi<'_> {
     ) -> Result<Vec<ShardRescuePlan>, Failure> {
         let registry = self.0.handle().registry();
         registry.shard(ShardId(0)).ok_or(z4_host::Error::NotJoined)?;
-        let mut copies = self.collect_copies(lost, fenced).await?;
+        let mut copies = self.collect_copies(self.survivors(lost), fenced).await?;
         Ok(Vec::from_iter(registry.shards.iter().map(|shard| {
             let mut copies = copies.remove(&shard.id).unwrap_or_default();
             copies.retain(|copy| shard.replicas.iter().any(|replica| replica.id == copy.replica));
@@ -354,16 +362,13 @@ impl RecoveryApi<'_> {
         })))
     }
 
-    /// Asks the surviving hosts for their replicas, whether or not our registry lists them.
+    /// Asks hosts for their replicas, whether or not our registry lists them.
     pub(super) async fn collect_copies(
         self,
-        lost: &[HostId],
+        hosts: Vec<HostId>,
         fenced: &FencedHosts,
     ) -> Result<BTreeMap<ShardId, Vec<SurvivingReplica>>, Failure> {
-        let (call, registry) =
-            (self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT)), self.0.handle().registry());
-        let hosts: Vec<_> =
-            registry.members().map(|host| &host.id).filter(|host| !lost.contains(host)).collect();
+        let call = self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT));
         let answers = join_all(Vec::from_iter(
             hosts.iter().map(|host| call.on_host(host, ShardId(0), &CENSUS, fenced.clone())),
         ))

@@ -38,14 +38,13 @@ pub(super) static TESTIFY: Rpc<Vec<HostId>, SurvivorReport> =
     });
 
 impl RecoveryApi<'_> {
-    /// Asks all other members about the `lost` ones.
+    /// Asks all survivors about the `lost` ones.
     pub(super) async fn hear_witnesses(self, lost: Vec<HostId>) -> Result<SurvivorReport, Failure> {
         let call = self.0.until(self.0.deadline.sooner(3 * LONG_POLL_TIMEOUT));
-        let registry = call.handle().registry();
-
-        let witnesses = registry.members().filter(|host| !lost.contains(&host.id));
-        let asked =
-            Vec::from_iter(witnesses.map(|host| call.on_host(&host.id, ShardId(0), &TESTIFY, lost.clone())));
+        let witnesses = self.survivors(&lost);
+        let asked = Vec::from_iter(
+            witnesses.iter().map(|host| call.on_host(host, ShardId(0), &TESTIFY, lost.clone())),
+        );
         Ok(SurvivorReport::combine(try_join_all(asked).await?))
     }
 }
