@@ -52,9 +52,14 @@ impl Cluster {
     /// See [`crate::HostHandle::is_data_obsolete`].
     pub(crate) async fn is_data_obsolete(&self) -> bool {
         let registry = self.registry();
-        for member in registry.members().filter(|member| member.id != self.config.host) {
-            let answer =
-                self.ask(&member.address, Some(&member.id), PeerRequest::Greet(()), QUESTION_TIMEOUT).await;
+        let others = registry.members().filter(|member| member.id != self.config.host);
+        let known = others.map(|member| (&member.address, Some(&member.id)));
+
+        // All the members that we know may have been replaced since.
+        for (address, host) in
+            Vec::from_iter(known.chain(self.config.join.iter().map(|address| (address, None))))
+        {
+            let answer = self.ask(address, host, PeerRequest::Greet(()), QUESTION_TIMEOUT).await;
             if let Ok((from, PeerResponse::Greeting(greeting))) = answer
                 && from.cluster == registry.cluster
                 && let Some(floor) = greeting.floor_after_your_removal

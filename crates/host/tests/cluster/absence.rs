@@ -84,6 +84,8 @@ async fn a_removed_host_learns_that_from_a_member_that_it_has_never_met() {
 
     machines.refuses_rescue("was removed from the cluster").await;
     assert_eq!(machines.all[ABSENT].handle().majority_advice(), None);
+    let removed = machines.all[ABSENT].handle();
+    until("it may erase its data and rejoin", async || removed.is_data_obsolete().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
