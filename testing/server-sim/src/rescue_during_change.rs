@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use z4_host::RescueAction;
 use z4_service::RescueOptions;
 use z4_types::{BucketId, ClusterVersion, ErrorKind, HostId, Index, ShardId, TaskId};
@@ -57,19 +57,26 @@ pub(crate) async fn rescue_during_change(run: &ScenarioContext) {
     set_links(&cluster, &newcomer, Link { latency: millis(0..150), ..Link::default() });
     newcomer.start();
     sleep(millis(0..pick(&[500, 5_000]))).await;
+
+    // A copy of real data takes long, which we imitate by interrupting it.
+    set_links(&cluster, &newcomer, Link { is_broken: one_in(2), ..Link::default() });
     let leaver = pick(&founders);
     begin_to_leave(&cluster, &leaver).await;
-    let late = store(&cluster, shard).await;
+
+    // With one voter away and another cut off, there may be no majority for these.
+    let late = timeout(Duration::from_secs(10), store(&cluster, shard)).await.ok();
     sleep(millis(0..pick(&[50, 2_000]))).await;
 
     // A host that has finished leaving is as good as lost.
-    let mut lost = Vec::new();
+    let (mut lost, spares_only_leaver) = (Vec::new(), one_in(2));
     for server in cluster.servers() {
-        if !one_in(3) || applied(&server, ShardId(0)).await == Index(0) {
+        let is_spared = if spares_only_leaver { server.id == leaver.id } else { one_in(3) };
+        if !is_spared || applied(&server, ShardId(0)).await == Index(0) {
             lost.push(server.id.clone());
             server.wipe();
         }
     }
+    set_links(&cluster, &newcomer, Link::default());
     absent.iter().for_each(Server::start);
     sleep(OPERATOR_DELAY).await;
 
@@ -90,7 +97,8 @@ pub(crate) async fn rescue_during_change(run: &ScenarioContext) {
     founders.iter().for_each(|server| cluster.delist(server));
     cluster.enlist(&rescuer);
 
-    let required = if newest >= late.index { &early.ids | &late.ids } else { early.ids };
+    let mut required = early.ids;
+    required.extend(late.filter(|late| newest >= late.index).into_iter().flat_map(|late| late.ids));
     let mut delivered = BTreeSet::new();
     eventually("the survivors' tasks are delivered", async || {
         delivered.extend(lease_stored(&cluster).await);
