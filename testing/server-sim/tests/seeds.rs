@@ -46,3 +46,11 @@ fn a_lost_host_of_a_new_cluster_is_not_taken_for_a_rejoined_one() {
 fn a_host_whose_checkpoint_knows_no_others_repairs_its_log_from_them() {
     assert_eq!(run_seed(0, &["damaged_log_after_growing"], None).failure, None);
 }
+
+/// With these seeds, a rescue used to overlook the host that is being removed, or to run on one that it then left out.
+#[test]
+fn a_rescue_finishes_while_the_members_change() {
+    for seed in [14, 16] {
+        assert_eq!(run_seed(seed, &["rescue_during_change"], None).failure, None, "--seed {seed}");
+    }
+}
