@@ -150,6 +150,18 @@ fn saved_tasks_are_not_recorded_after_the_cluster_was_reopened() {
 }
 
 #[test]
+fn a_rescue_calls_off_the_removal_of_its_only_survivor() {
+    let is_member = [2, 3].map(|version| {
+        let mut registry = three_hosts(version);
+        accept(&mut registry, &RegistryCommand::RemoveHost { host: host(2) });
+        let rescue = RecoveryCommand::Rescue { floor: 1, lost: vec![host(0), host(1)], shards: Vec::new() };
+        registry.apply(&RegistryCommand::Recovery(rescue)).is_ok()
+            && registry.members().map(|host| &host.id).eq([&host(2)])
+    });
+    assert_eq!(is_member, [false, true]);
+}
+
+#[test]
 fn a_rescue_does_not_finish_a_restore() {
     for (version, stays_closed) in [(2, false), (3, true)] {
         let mut registry = three_hosts(version);
