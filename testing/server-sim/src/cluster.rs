@@ -12,7 +12,7 @@ use z4_types::{ClusterVersion, ErrorKind, Failure};
 
 use crate::counter::Counter;
 use crate::server::{ADMIN, Call, Server, call};
-use crate::world::{millis, one_in, pick};
+use crate::world::{Link, millis, note, one_in, pick, with_network};
 
 /// How long a client waits for one host before it tries another.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -216,6 +216,14 @@ impl Cluster {
             Ok(())
         })
         .await;
+    }
+}
+
+/// Changes the links between `server` and all other hosts.
+pub(crate) fn set_links(cluster: &Cluster, server: &Server, link: Link) {
+    note(format_args!("the links of {}: {link:?}", server.name()));
+    for other in cluster.others(server) {
+        with_network(|network| network.set_link(server.ip(), other.ip(), link));
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use z4_env::MemoryDisk;
 
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, eventually, set_links};
 use crate::monitor::STALL_MAX;
 use crate::operations::{any_task_shard, reshard};
 use crate::scenario::{ScenarioContext, ScenarioStep, steps};
@@ -144,14 +144,6 @@ async fn degrade_links(run: &ScenarioContext, link: Link) {
     set_links(&run.cluster, &victim, link);
     endure(run).await;
     set_links(&run.cluster, &victim, Link::default());
-}
-
-/// Changes the links between `server` and all other hosts.
-pub(crate) fn set_links(cluster: &Cluster, server: &Server, link: Link) {
-    note(format_args!("the links of {}: {link:?}", server.name()));
-    for other in cluster.others(server) {
-        with_network(|network| network.set_link(server.ip(), other.ip(), link));
-    }
 }
 
 async fn broken_link(run: &ScenarioContext) {

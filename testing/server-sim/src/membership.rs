@@ -5,13 +5,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use z4_host::{DiskFullness, HostHandle};
 use z4_tasks::command::NewTask;
 use z4_types::{HostId, ShardId};
 
-use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
-use crate::faults::set_links;
+use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually, set_links};
 use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Call, Server, call};
 use crate::workload::queue;
@@ -22,6 +21,7 @@ pub(crate) const STEPS: &[ScenarioStep] = steps![
     drain_beside_reserved_host,
     stop_beside_full_disk,
     stop_beside_broken_link,
+    stop_beside_leaving_host,
     empty_disk_after_failure,
     old_disk_during_replacement,
     swapped_addresses,
@@ -82,6 +82,22 @@ async fn stop_beside_broken_link(run: &ScenarioContext) {
     });
     sleep(REACTION_MAX).await;
     check_needed(&bridge).await;
+    dissolve(&cluster);
+}
+
+/// A host is removed just after another one has lost power, so the majority depends on the leaving host.
+async fn stop_beside_leaving_host(run: &ScenarioContext) {
+    let (cluster, [staying, leaving, failed]) = three_hosts(run).await;
+    failed.cut_power();
+    let remove: &Call<'_, _> =
+        call!(|call| call.cluster().change(|host| host.remove_peer(&leaving.id)).await);
+    staying.call("remove", ADMIN, ATTEMPT_TIMEOUT, remove).await.expect("nobody has noticed the failure yet");
+    sleep(REACTION_MAX).await;
+
+    let permit = staying.connect(ADMIN, |session| {
+        Box::pin(async move { Ok(session.service().wait_until_safe_to_stop(Duration::ZERO).await) })
+    });
+    assert!(timeout(2 * REACTION_MAX, permit).await.is_err(), "a host may stop, but the majority needs it");
     dissolve(&cluster);
 }
 

@@ -13,14 +13,14 @@ use z4_service::{BuiltinCaller, LeaseRequest, RescueOptions, RestoreTarget};
 use z4_tasks::command::{AttemptReport, DueTime, LeaseVerdict, NewTask, Settlement};
 use z4_types::{BucketId, ClusterVersion, DurationMs, Failure, HostId, TaskId, reason};
 
-use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually};
-use crate::faults::{scrub, set_links};
+use crate::cluster::{ATTEMPT_TIMEOUT, Cluster, ClusterOptions, eventually, set_links};
+use crate::faults::scrub;
 use crate::operations::{any_task_shard, reshard};
 use crate::orchestration;
-use crate::rescue_during_change::rescue_during_change;
 use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
-use crate::workload::{noise, queue, request_id, ring};
+use crate::workload::archive::{ARCHIVE, lease_stored, store_tasks};
+use crate::workload::{queue, ring};
 use crate::world::{Link, millis, note, one_in, random, wall, with_network};
 
 pub(crate) const DISASTERS: &[ScenarioStep] =
@@ -29,7 +29,6 @@ pub(crate) const DISASTERS: &[ScenarioStep] =
 /// These move much data, so they are drawn rarely.
 pub(crate) const COSTLY: &[ScenarioStep] = steps![large_snapshot];
 
-pub(crate) const ARCHIVE: &str = "archive";
 /// 8 Mbit/s with a round trip of 80 ms.
 const WIDE_AREA: Link =
     Link { latency: Duration::from_millis(40), bytes_per_second: Some(1_000_000), is_broken: false };
@@ -240,6 +239,11 @@ async fn rescue(run: &ScenarioContext) {
     check_recovered(&cluster, stored).await;
 }
 
+async fn rescue_during_change(run: &ScenarioContext) {
+    run.cluster.servers().iter().for_each(|server| server.kill());
+    crate::rescue_during_change::play(&run.cluster.options).await;
+}
+
 async fn rescue_through(survivor: &Server, lost: Vec<HostId>, assume_stopped: bool) {
     let options = RescueOptions { lost, assume_stopped, ..RescueOptions::default() };
     eventually("the rescue succeeds", async || {
@@ -377,36 +381,6 @@ async fn salvage(run: &ScenarioContext) {
     let left = lease_stored(&cluster).await;
     assert!(left.is_subset(&stored), "P19: the salvage has invented tasks");
     assert!((40..50).contains(&left.len()), "P19: one damaged block has left {} of 50 tasks", left.len());
-}
-
-pub(crate) async fn store_tasks(cluster: &Cluster, tasks: usize, task_bytes: usize) -> BTreeSet<TaskId> {
-    let mut ids = BTreeSet::new();
-    while ids.len() < tasks {
-        let five = [(); 5].map(|()| NewTask { payload: noise(task_bytes).into(), ..NewTask::default() });
-        let request = request_id();
-        let created = cluster
-            .must(
-                "store tasks",
-                ADMIN,
-                call!(|call| call.tasks().push(queue(ARCHIVE), Some(request), &five).await),
-            )
-            .await;
-        ids.extend(created.into_iter().map(|task| task.expect("is a valid task").id));
-    }
-    ids
-}
-
-pub(crate) async fn lease_stored(cluster: &Cluster) -> BTreeSet<TaskId> {
-    let request = LeaseRequest {
-        tasks: 100,
-        wait: Duration::from_secs(1),
-        duration: DurationMs(5_000),
-        ..LeaseRequest::new(queue(ARCHIVE))
-    };
-    let leased = cluster
-        .must("lease stored tasks", ADMIN, call!(|call| call.tasks().lease(request.clone()).await))
-        .await;
-    leased.iter().map(|delivery| delivery.pick.id).collect()
 }
 
 async fn check_deliverable(cluster: &Cluster, stored: BTreeSet<TaskId>) {

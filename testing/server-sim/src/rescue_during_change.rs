@@ -16,11 +16,9 @@ use z4_host::RescueAction;
 use z4_service::RescueOptions;
 use z4_types::{BucketId, ClusterVersion, ErrorKind, HostId, Index, ShardId, TaskId};
 
-use crate::cluster::{Cluster, ClusterOptions, eventually};
-use crate::faults::set_links;
-use crate::recovery::{ARCHIVE, lease_stored, store_tasks};
-use crate::scenario::ScenarioContext;
+use crate::cluster::{Cluster, ClusterOptions, eventually, set_links};
 use crate::server::{ADMIN, Server, call};
+use crate::workload::archive::{ARCHIVE, lease_stored, store_tasks};
 use crate::workload::queue;
 use crate::world::{Link, below, count, millis, note, one_in, pick};
 
@@ -34,13 +32,13 @@ struct StoredTasks {
     index: Index,
 }
 
-pub(crate) async fn rescue_during_change(run: &ScenarioContext) {
-    run.cluster.servers().iter().for_each(|server| server.kill());
+/// Forms a cluster that resembles `like`, and plays the disaster on it.
+pub(crate) async fn play(like: &ClusterOptions) {
     let options = ClusterOptions {
         hosts: pick(&[3, 3, 5]),
         has_initial_peers: true,
         version: ClusterVersion::NEWEST.into(),
-        ..run.cluster.options.clone()
+        ..like.clone()
     };
     let cluster = Cluster::form(options, "changing").await;
     let founders = cluster.servers();

@@ -9,6 +9,7 @@
 //! Clients run inside the server that they are connected to, as a door does. So they reach every running host, even one
 //! that is cut off from its peers.
 
+pub(crate) mod archive;
 mod deploy;
 mod explorer;
 mod fleet;
