@@ -153,8 +153,8 @@ pub(crate) async fn keep(service: &Service) {
             let report = timeout(ROUND, REPORT.run_at(service, host, ShardId(0), ())).await.ok()?.ok()?;
             Some((host.clone(), report))
         };
-        let asked: Vec<_> =
-            registry.members().filter(|_| !began.is_empty()).map(|host| ask(&host.id)).collect();
+        let hosts = if began.is_empty() { Vec::new() } else { service.handle().serving_hosts() };
+        let asked: Vec<_> = hosts.iter().map(&ask).collect();
         let reports: Vec<(HostId, Report)> = join_all(asked).await.into_iter().flatten().collect();
         for (account, context) in began {
             let (mut pushes, mut stored) = (account.usage.pushes(), Amount::default());

@@ -107,29 +107,18 @@ impl RecoveryApi<'_> {
         self.0.cluster().catch_up().await
     }
 
-    /// Runs an RPC on all members.
+    /// Runs an RPC on all serving hosts. One that is frozen holds up the answer only for a few seconds.
     pub(crate) async fn everywhere<A: RpcMessage + Clone + Sync, R: RpcMessage>(
         self,
-        rpc: &Rpc<A, R>,
-        arguments: A,
-    ) -> Vec<(HostId, Result<R, Failure>)> {
-        let registry = self.0.handle().registry();
-        self.on_hosts(registry.members().collect(), rpc, arguments).await
-    }
-
-    /// Runs an RPC on some hosts. One that is frozen holds up the answer only for a few seconds.
-    async fn on_hosts<A: RpcMessage + Clone + Sync, R: RpcMessage>(
-        self,
-        hosts: Vec<&z4_host::HostRecord>,
         rpc: &Rpc<A, R>,
         arguments: A,
     ) -> Vec<(HostId, Result<R, Failure>)> {
         let call = self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT));
 
         // A standby whose link is cut must not hold up the main region.
-        let silent = call.handle().silent_hosts();
-        let is_asked = |host: &&z4_host::HostRecord| !(host.is_standby() && silent.contains(&host.id));
-        let hosts: Vec<_> = hosts.into_iter().filter(is_asked).map(|host| host.id.clone()).collect();
+        let (registry, silent) = (call.handle().registry(), call.handle().silent_hosts());
+        let mut hosts = call.handle().serving_hosts();
+        hosts.retain(|host| !(registry.is_standby(host) && silent.contains(host)));
 
         let asked: Vec<_> =
             hosts.iter().map(|host| call.on_host(host, ShardId(0), rpc, arguments.clone())).collect();

@@ -108,7 +108,9 @@ impl Scaler {
         if let Some(newcomer) = self.unlisted_newcomers.keys().next() {
             return Err(format!("host {newcomer} has just joined; add it to the list of desired hosts"));
         }
-        let intents = call.host_intents().await;
+        // A host that is being removed has no say in the list.
+        let mut intents = call.host_intents().await;
+        intents.retain(|host, _| registry.host(host).is_some_and(HostRecord::is_member));
         let main_hosts = desired.iter().filter(|host| !registry.is_standby(host)).count();
         let agreeing = check_agreement(&intents, desired, main_hosts)?;
 

@@ -382,7 +382,7 @@ impl CallContext<'_> {
             .await
     }
 
-    /// Asks the running members for their intents.
+    /// Asks the running hosts for their intents.
     pub(crate) async fn host_intents(self) -> HostIntents {
         let answers = self.recovery().everywhere(&INTENT, ()).await;
 

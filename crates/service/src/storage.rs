@@ -110,7 +110,8 @@ pub(crate) async fn compare(service: &Service) {
 
         let registry = service.handle().registry();
         let asked_at = Instant::now();
-        let asked = Vec::from_iter(registry.members().map(|host| ask(&host.id)));
+        let hosts = service.handle().serving_hosts();
+        let asked = Vec::from_iter(hosts.iter().map(&ask));
         let reports = join_all(asked).await;
         for account in accounts {
             for (area, ledger) in account.usage.ledgers.lock().iter_mut().enumerate() {

@@ -144,8 +144,8 @@ impl UserApi<'_> {
             let answer = timeout_at(until, confirming).await;
             (!matches!(answer, Ok(Ok(true)))).then(|| host.clone())
         };
-        let registry = handle.registry();
-        let asked: Vec<_> = registry.members().map(|host| unconfirmed(&host.id)).collect();
+        let hosts = handle.serving_hosts();
+        let asked: Vec<_> = hosts.iter().map(&unconfirmed).collect();
         Ok(join_all(asked).await.into_iter().flatten().collect())
     }
 

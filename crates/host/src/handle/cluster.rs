@@ -303,6 +303,16 @@ impl HostHandle {
         self.shared.cluster.as_ref().map(|cluster| cluster.silent_hosts()).unwrap_or_default()
     }
 
+    /// Returns the hosts that may be serving clients or leading shards: the members, and the running hosts that are
+    /// still being removed. A question for "all hosts" goes to these.
+    #[must_use]
+    pub fn serving_hosts(&self) -> Vec<HostId> {
+        let (registry, silent) = (self.registry(), self.silent_hosts());
+        let serving =
+            registry.hosts_with_data().filter(|host| host.is_member() || !silent.contains(&host.id));
+        serving.map(|host| host.id.clone()).collect()
+    }
+
     /// Returns the hosts that refuse new tasks because their disks are full.
     #[must_use]
     pub fn full_hosts(&self) -> BTreeSet<HostId> {

@@ -135,7 +135,8 @@ impl HostHandle {
             return None;
         }
 
-        if overview.registry.main_hosts().all(|host| lost.contains(&&*host.id.0)) {
+        let is_standby = overview.registry.is_standby(&self.identity().host);
+        if is_standby && overview.registry.main_hosts().all(|host| lost.contains(&&*host.id.0)) {
             let advice = "the standby cannot reach the main region; if the region is permanently lost (not just \
                  unreachable), run `z4t rescue takeover`";
             return Some(advice.to_owned());

@@ -155,12 +155,6 @@ impl RecoveryApi<'_> {
         self.0.audited("backup-begun", "read all data for a backup".into(), self.freeze_with_retries()).await
     }
 
-    /// Keeps or drops the views of a backup. A host that is being removed may have one too.
-    async fn keep_views(self, id: u64, goes_on: bool) {
-        let registry = self.0.handle().registry();
-        self.on_hosts(registry.hosts_with_data().collect(), &KEEP, (id, goes_on)).await;
-    }
-
     async fn freeze_with_retries(self) -> Result<Backup, Failure> {
         let (call, mut pauses) = (self.0, RetryBackoff::default());
         loop {
@@ -169,7 +163,7 @@ impl RecoveryApi<'_> {
             if let Ok(Some(backup)) = frozen {
                 return Ok(backup);
             }
-            self.keep_views(id, false).await;
+            self.everywhere(&KEEP, (id, false)).await;
             // A shard that was deleted meanwhile is not in the next attempt.
             if !frozen.as_ref().is_err_and(has_moved) {
                 frozen?;
@@ -253,7 +247,7 @@ impl RecoveryApi<'_> {
         }
         if part.is_multiple_of(KEEP_EVERY) {
             let session = self.0.session.clone();
-            tokio::spawn(async move { session.call().recovery().keep_views(id, true).await });
+            tokio::spawn(async move { session.call().recovery().everywhere(&KEEP, (id, true)).await });
         }
 
         // No other host has this view. A new backup gets its views from the new leaders.
@@ -276,7 +270,7 @@ impl RecoveryApi<'_> {
     /// Drops the views. If the backup is complete, `saved` is its time, which the metrics then show.
     pub async fn end_backup(self, id: u64, saved: Option<Millis>) -> Result<(), Failure> {
         self.require_admin()?;
-        self.keep_views(id, false).await;
+        self.everywhere(&KEEP, (id, false)).await;
         match saved {
             Some(at) => self.record(RecoveryCommand::BackedUp { at: at.min(self.0.handle().wall()) }).await,
             None => Ok(()),

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
-use z4_host::{FencedHosts, Idempotency, Registry, RetryBackoff};
+use z4_host::{FencedHosts, Idempotency, Registry, ReplicaRole, RetryBackoff};
 use z4_kv::{KeyRange, RangeQuery, ReadRequest, ResponseBody};
 use z4_registry::RecoveryCommand;
 use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
@@ -135,7 +135,12 @@ impl RecoveryApi<'_> {
         let registry = self.0.handle().registry();
         let mut is_closed = true;
         for (host, answer) in self.everywhere(&IS_CLOSED, ()).await {
-            if registry.task_shards().any(|shard| shard.voters().any(|voter| voter.host == host)) {
+            // A replica that is leaving can lead for as long as it has its vote.
+            let may_lead = |replica: &z4_host::Replica| {
+                replica.role == ReplicaRole::Voter
+                    || answer.is_ok() && replica.observed == Some(ReplicaRole::Voter)
+            };
+            if registry.task_shards().any(|shard| shard.on(&host).is_some_and(may_lead)) {
                 let why = format!(
                     "host {host} is not responding, and may still be accepting tasks; start it or remove it"
                 );

@@ -136,20 +136,24 @@ impl RecoveryApi<'_> {
     /// then overlook a survivor and give up its data, or the rescue would go on without this host.
     async fn require_current_registry(self, lost: &[HostId]) -> Result<(), Failure> {
         let handle = self.0.handle();
-        let hosts = [self.survivors(lost), handle.newer_members()].concat();
-        let mut copies =
-            self.collect_copies(hosts, &FencedHosts::new()).await?.remove(&ShardId(0)).unwrap_or_default();
-        copies.retain(SurvivingReplica::is_usable);
+        let newer = handle.newer_members();
+        let hosts = [&self.survivors(lost), &newer[..]].concat();
+        let mut all = self.collect_copies(hosts, &FencedHosts::new()).await?;
+        all.values_mut().for_each(|copies| copies.retain(SurvivingReplica::is_usable));
+        let overlooks_data = all.values().flatten().any(|copy| newer.contains(&copy.host));
+        let copies = all.remove(&ShardId(0)).unwrap_or_default();
 
         let (own, next_replica) = (&handle.identity().host, handle.registry().next_replica);
         let is_unknown = |copy: &SurvivingReplica| copy.replica >= next_replica && copy.host != *own;
-        // Of equal logs, a known one wins.
-        let Some(best) = copies.iter().max_by_key(|copy| (copy.end, !is_unknown(copy))) else {
+        // Of equal logs, a known one wins, and above all our own. Otherwise two hosts could name each other.
+        let Some(best) = copies.iter().max_by_key(|copy| (copy.end, !is_unknown(copy), copy.host == *own))
+        else {
             return Ok(());
         };
 
-        let host = &best.host;
-        if is_unknown(best) {
+        // A fork has chosen its copies already, and has no operator who could go to another host.
+        let (host, may_refer) = (&best.host, best.host != *own && !handle.is_forking());
+        if is_unknown(best) || overlooks_data && may_refer {
             return Err(refusal(format!(
                 "host {host} has newer data than this host knows of, because this host was away or runs from an old \
                  copy of its files. Use -t to run the rescue on {host}. If that is a standby, stop this host and run \
@@ -157,8 +161,7 @@ impl RecoveryApi<'_> {
             )));
         }
 
-        // A fork has chosen its copies already, and has no operator who could go to another host.
-        if copies.iter().all(|copy| copy.host != *own) && !handle.is_forking() {
+        if copies.iter().all(|copy| copy.host != *own) && may_refer {
             return Err(refusal(format!(
                 "host {own} has no usable replica of the registry, for example because it has only just joined; use \
                  -t to run this command on {host}"

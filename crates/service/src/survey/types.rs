@@ -205,7 +205,7 @@ impl CallContext<'_> {
     ) -> (Vec<T>, StatsCoverage) {
         let handle = self.handle();
         let silent = handle.silent_hosts();
-        let hosts: Vec<HostId> = handle.registry().members().map(|host| host.id.clone()).collect();
+        let hosts = handle.serving_hosts();
         let mut asked = Vec::new();
         for host in &hosts {
             let is_own = *host == handle.identity().host;
