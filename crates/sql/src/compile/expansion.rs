@@ -2,8 +2,9 @@
 //!
 //! SQLite replaces each use of a subquery's column with that column's expression, and we do the same with aliases. So
 //! twenty nested subqueries of the form `SELECT a AND a AS a` become a million conditions. Some loops of SQLite's
-//! planner take quadratic time, and cannot be interrupted (P18). We therefore count first how many uses of columns the
-//! expanded statement has. In the compiled text, every column has the form `t1.c2`.
+//! planner take quadratic time, and cannot be interrupted (P18). We therefore measure the expanded statement first.
+//! Each use of a column counts 1, and each AND or OR counts more, because those loops run over the terms of a
+//! condition. In the compiled text, every column has the form `t1.c2`.
 //!
 //! # Caveats
 //! - The count is an estimate. It includes subqueries that SQLite doesn't expand. It leaves out columns that a subquery
@@ -15,10 +16,12 @@ use super::scope::Field;
 use crate::error::{Error, Result};
 use crate::running;
 
-/// How many uses of columns the expanded statement may have. A large report has a few thousand.
-const COLUMN_USES_MAX: usize = 20_000;
+/// The largest size of an expanded statement. A large report has a few thousand.
+const SIZE_MAX: usize = 20_000;
+/// The size of an AND or OR. It keeps a condition below 4,000 terms.
+const CONNECTIVE_SIZE: usize = 5;
 
-/// For each column of a subquery or common table, the number of column uses that replace it.
+/// For each column of a subquery or common table, the size of the expression that replaces it.
 #[derive(Default)]
 pub(super) struct ColumnSizes(BTreeMap<String, usize>);
 
@@ -28,7 +31,7 @@ impl ColumnSizes {
     pub(super) fn define(&mut self, columns: &[Field], expressions: &[Field]) -> Result<()> {
         for (column, expression) in columns.iter().zip(expressions) {
             running::spend(expression.value.sql.len())?;
-            let new_size = self.size_of(&expression.value.sql);
+            let new_size = self.size_of(&without_literals(&expression.value.sql));
             let size = self.0.entry(column.value.sql.clone()).or_insert(1);
             *size = new_size.max(*size);
         }
@@ -38,13 +41,14 @@ impl ColumnSizes {
     /// Refuses a compiled statement that would become too large. `result` is its outermost select list.
     pub(super) fn check(&self, sql: &str, result: &[Field]) -> Result<()> {
         // Every item of a select list ends with an alias such as ` AS c0`.
+        let sql = without_literals(sql);
         let parts = sql.split(" AS c").map(|part| {
             part.rsplit_once(' ').filter(|(_, last)| is_column(last)).map_or(part, |(before, _)| before)
         });
         let passed_on = result.iter().map(|item| item.value.sql.as_str()).filter(|sql| is_column(sql));
-        let uses = parts.chain(passed_on).map(|part| self.size_of(part)).fold(0, usize::saturating_add);
+        let size = parts.chain(passed_on).map(|part| self.size_of(part)).fold(0, usize::saturating_add);
 
-        if uses > COLUMN_USES_MAX {
+        if size > SIZE_MAX {
             return Err(Error::limit(
                 "the statement is too complex, because it reuses large expressions too often through aliases or \
                  subqueries: simplify it",
@@ -55,8 +59,11 @@ impl ColumnSizes {
 
     fn size_of(&self, sql: &str) -> usize {
         let words = sql.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');
-        let sizes =
-            words.filter(|word| is_column(word)).map(|column| self.0.get(column).copied().unwrap_or(1));
+        let sizes = words.map(|word| match word {
+            "AND" | "OR" => CONNECTIVE_SIZE,
+            column if is_column(column) => self.0.get(column).copied().unwrap_or(1),
+            _ => 0,
+        });
         sizes.fold(0, usize::saturating_add)
     }
 }
@@ -64,4 +71,9 @@ impl ColumnSizes {
 fn is_column(word: &str) -> bool {
     let numbers = word.strip_prefix('t').and_then(|rest| rest.split_once(".c"));
     numbers.is_some_and(|(table, column)| table.parse::<usize>().is_ok() && column.parse::<usize>().is_ok())
+}
+
+/// A quote within a literal is doubled, so every other piece is outside of them.
+fn without_literals(sql: &str) -> String {
+    Vec::from_iter(sql.split('\'').step_by(2)).join("''")
 }

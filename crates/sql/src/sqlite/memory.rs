@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 use crate::running;
 
 /// How often SQLite may allocate while it compiles, before we check whether the statement must end.
-const ALLOCATIONS_PER_CHECK: u32 = 256;
+const ALLOCATIONS_PER_CHECK: u32 = 16;
 
 static LIMIT: AtomicI64 = AtomicI64::new(i64::MAX);
 static USED: AtomicI64 = AtomicI64::new(0);

@@ -114,6 +114,12 @@ fn the_limit_on_expansion_counts_aliases_and_leaves_room_for_long_unions() {
         let aliases = format!("SELECT {} AS a FROM kv HAVING {}", conjunction("version"), conjunction("a"));
         assert!(client.error(&aliases).message.contains("reuses large expressions"));
 
+        // Terms without a column slow the planner down too.
+        let padded = format!("SELECT version = lease{} AS a FROM kv", " AND NULL".repeat(20));
+        let constants = format!("SELECT 1 FROM ({padded}) t WHERE {}", conjunction("a"));
+        assert!(client.error(&constants).message.contains("reuses large expressions"));
+        client.rows(&format!("SELECT CONCAT(`key`, 'it''s{}') FROM kv", " AND t1.c1".repeat(10_000)));
+
         for part in [
             "(SELECT * FROM all_tasks WHERE queue = 'none' LIMIT 5)",
             "SELECT 'a,b', COUNT(*), SUM(version + lease), MAX(version) - MIN(version) FROM kv",
