@@ -146,8 +146,7 @@ async fn stored_in(context: RpcContext<'_>, shard: ShardId) -> Result<Vec<(Queue
 /// Asks all hosts for their reports, round by round, while some user has a quota.
 pub(crate) async fn keep(service: &Service) {
     loop {
-        let (table, registry, own) =
-            (service.0.accounts.table(), service.handle().registry(), &service.handle().identity().host);
+        let (table, own) = (service.0.accounts.table(), &service.handle().identity().host);
         let began: Vec<_> = limited(&table).map(|account| (account, account.usage.pushes().here)).collect();
         let ask = async |host: &HostId| {
             let report = timeout(ROUND, REPORT.run_at(service, host, ShardId(0), ())).await.ok()?.ok()?;
