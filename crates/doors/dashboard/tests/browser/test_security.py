@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import closing
-from html import escape
+from html import escape, unescape
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Callable
@@ -176,6 +177,19 @@ def test_a_viewer_sees_no_buttons_and_no_payloads(
         assert status == 200 and name_of(url) not in ACTIONS and PRIVATE not in page.content(), url
 
 
+def post_to_the_end(url: str, form: dict[str, str], **headers: str) -> str:
+    """Posts a form, and returns the last page. On a busy host, a bulk action asks the page's script to continue it."""
+    for _ in range(100):
+        status, body = request(url, form, **headers)
+        assert status in (200, 303), body
+        continuation = re.search(r'data-script="continue">(.*?)</form>', body, re.DOTALL)
+        if not continuation:
+            return body
+        fields = re.findall(r'<input type="hidden" name="(.*?)" value="(.*?)">', continuation[1])
+        form = {name: unescape(value) for name, value in fields}
+    raise AssertionError("the action never ends")
+
+
 @pytest.mark.parametrize("action", ACTIONS_IN_ORDER)
 def test_a_viewer_can_do_no_action_by_hand(
     cluster: Cluster, viewer: str, admin: str, sessions: dict[str, str], action: str
@@ -194,8 +208,8 @@ def test_a_viewer_can_do_no_action_by_hand(
         assert not case.is_done()
 
         # This shows that nothing else was wrong with these requests.
-        assert request(url, form, Cookie=sessions[admin])[0] in (200, 303)
-        until(case.is_done, "the effect of the admin's request")
+        answer = post_to_the_end(url, form, Cookie=sessions[admin])
+        until(case.is_done, f"the effect of the admin's request, which was answered with {answer}")
 
 
 def test_a_task_names_who_has_cancelled_it(
