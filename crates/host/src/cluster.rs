@@ -133,7 +133,7 @@ pub(crate) struct Cluster {
     router: Arc<Router>,
     /// Unknown hosts that are being asked for their registries, and the newest registry that one of them has sent.
     unknown_peers: UnknownPeers,
-    /// The registries from which `peers` was computed.
+    /// The registries from which `router.peers` was computed.
     peers_of: Mutex<Option<Registries>>,
     /// The addresses that members have named when they connected.
     named: Mutex<BTreeMap<HostId, String>>,
@@ -521,9 +521,9 @@ impl Cluster {
         }
         let mut wanted = BTreeMap::new();
         for known in [Some(&registry), shown.as_ref()].into_iter().flatten() {
-            let speak = known.hosts.iter().filter(|host| host.is_member() || known.holds_replicas(&host.id));
             wanted.extend(
-                speak
+                known
+                    .hosts_with_data()
                     .filter(|host| !self.is_fenced(known, &host.id))
                     .map(|host| (host.id.clone(), self.router.address(host))),
             );
