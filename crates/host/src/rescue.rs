@@ -93,7 +93,7 @@ impl SurvivingReplica {
         self.applied > Index(0) && self.is_working && self.trouble.is_none()
     }
 
-    /// Returns whether a shard could continue from the replica.
+    /// Returns whether a rescue could recover the shard from this replica.
     #[must_use]
     pub fn is_usable(&self) -> bool {
         self.applied > Index(0) && !self.is_stuck

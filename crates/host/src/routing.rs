@@ -127,7 +127,7 @@ pub struct Router {
     pub(crate) reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
     /// The new addresses of members that have moved, until the registry has them too.
     pub(crate) found: RwLock<BTreeMap<HostId, String>>,
-    /// The addresses of all hosts that the transport connects to. Some may be too new for our own registry.
+    /// The addresses of all hosts that the transport connects to. Some may not be in our registry yet.
     pub(crate) peers: RwLock<BTreeMap<HostId, String>>,
     /// How full the disks of the hosts were at the last pass of the controller.
     pub(crate) disks: RwLock<BTreeMap<HostId, HostDiskUsage>>,

@@ -73,8 +73,8 @@ impl Registry {
         self.hosts.iter().filter(|host| host.is_member())
     }
 
-    /// Returns the members, and the removed hosts whose replicas have not all moved yet. Such a host may still vote or
-    /// lead, so whoever looks for a shard's data must ask it too.
+    /// Returns all members, plus any removed host that still has replicas. Such a host may still vote, lead, or have
+    /// the newest data.
     pub fn hosts_with_data(&self) -> impl Iterator<Item = &HostRecord> {
         self.hosts.iter().filter(|host| host.is_member() || self.holds_replicas(&host.id))
     }

@@ -1,10 +1,10 @@
-//! Hosts are lost while the members change: one is away, one is joining, and one is being drained or removed.
+//! Loses hosts during a membership change. One host may be down, one joining, and one being drained or removed.
 //!
 //! The survivors then disagree about who belongs to the cluster. The operator doesn't know which of them is right, and
 //! tries them in any order.
 //!
 //! # Invariants (P9, P19)
-//! - A rescue either succeeds, or is refused before it changes anything. Some survivor accepts it.
+//! - A rescue either succeeds or is refused, and never hangs. At least one survivor accepts it.
 //! - It keeps the tasks of every survivor that also has a replica of the registry.
 
 use std::collections::BTreeSet;
@@ -86,6 +86,7 @@ pub(crate) async fn play(like: &ClusterOptions) {
             newest = newest.max(applied(server, shard).await);
         }
     }
+    // Either no rescue is needed, or none could bring the tasks back.
     if lost.is_empty() || newest < early.index {
         return;
     }
@@ -135,7 +136,7 @@ async fn begin_to_leave(cluster: &Cluster, server: &Server) {
     note(format_args!("{} begins to leave: {answer:?}", server.name()));
 }
 
-/// Returns how far a server has applied a shard, or 0 if it has no replica.
+/// Returns the applied index of the server's replica of `shard`, or 0 if it has none.
 async fn applied(server: &Server, shard: ShardId) -> Index {
     let replicas = server
         .connect(ADMIN, |session| Box::pin(async move { Ok(session.service().handle().replicas().await?) }));

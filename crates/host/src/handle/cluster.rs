@@ -303,8 +303,8 @@ impl HostHandle {
         self.shared.cluster.as_ref().map(|cluster| cluster.silent_hosts()).unwrap_or_default()
     }
 
-    /// Returns the hosts that may be serving clients or leading shards: the members, and the running hosts that are
-    /// still being removed. A question for "all hosts" goes to these.
+    /// Returns the hosts that may be serving clients or leading shards: all members, plus any running host whose
+    /// removal has not finished. Use this list for calls that must reach every host.
     #[must_use]
     pub fn serving_hosts(&self) -> Vec<HostId> {
         let (registry, silent) = (self.registry(), self.silent_hosts());

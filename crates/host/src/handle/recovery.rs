@@ -32,7 +32,7 @@ impl HostHandle {
         self.cluster()?.look_for(host).await
     }
 
-    /// Returns the running hosts that have joined while this host was away, and that its registry still lacks.
+    /// Returns the connected hosts that joined while this host was down, and are not in its registry yet.
     #[must_use]
     pub fn newer_members(&self) -> Vec<HostId> {
         self.cluster().map(|cluster| cluster.newer_members()).unwrap_or_default()

@@ -145,7 +145,7 @@ impl RecoveryApi<'_> {
 
         let (own, next_replica) = (&handle.identity().host, handle.registry().next_replica);
         let is_unknown = |copy: &SurvivingReplica| copy.replica >= next_replica && copy.host != *own;
-        // Of equal logs, a known one wins, and above all our own. Otherwise two hosts could name each other.
+        // Break ties in favor of known replicas, and then our own, so that two hosts never refer to each other.
         let Some(best) = copies.iter().max_by_key(|copy| (copy.end, !is_unknown(copy), copy.host == *own))
         else {
             return Ok(());

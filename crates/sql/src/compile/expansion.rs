@@ -3,8 +3,8 @@
 //! SQLite replaces each use of a subquery's column with that column's expression, and we do the same with aliases. So
 //! twenty nested subqueries of the form `SELECT a AND a AS a` become a million conditions. Some loops of SQLite's
 //! planner take quadratic time, and cannot be interrupted (P18). We therefore measure the expanded statement first.
-//! Each use of a column counts 1, and each AND or OR counts more, because those loops run over the terms of a
-//! condition. In the compiled text, every column has the form `t1.c2`.
+//! A column reference has size 1. AND and OR weigh more, because the slow loops iterate over a condition's
+//! terms. In the compiled text, every column has the form `t1.c2`.
 //!
 //! # Caveats
 //! - The count is an estimate. It includes subqueries that SQLite doesn't expand. It leaves out columns that a subquery
@@ -16,12 +16,12 @@ use super::scope::Field;
 use crate::error::{Error, Result};
 use crate::running;
 
-/// The largest size of an expanded statement. A large report has a few thousand.
+/// The maximum size of a statement after expansion.
 const SIZE_MAX: usize = 20_000;
-/// The size of an AND or OR. It keeps a condition below 4,000 terms.
+/// The weight of each AND or OR. With [`SIZE_MAX`], this limits a condition to about 4,000 terms.
 const CONNECTIVE_SIZE: usize = 5;
 
-/// For each column of a subquery or common table, the size of the expression that replaces it.
+/// Maps each column of a subquery or common table to the size of its expanded expression.
 #[derive(Default)]
 pub(super) struct ColumnSizes(BTreeMap<String, usize>);
 
@@ -73,7 +73,7 @@ fn is_column(word: &str) -> bool {
     numbers.is_some_and(|(table, column)| table.parse::<usize>().is_ok() && column.parse::<usize>().is_ok())
 }
 
-/// A quote within a literal is doubled, so every other piece is outside of them.
+/// Empties all string literals. Quotes inside a literal are doubled, so the even-numbered pieces are outside literals.
 fn without_literals(sql: &str) -> String {
     Vec::from_iter(sql.split('\'').step_by(2)).join("''")
 }

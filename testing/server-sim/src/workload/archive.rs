@@ -1,4 +1,4 @@
-//! Tasks that are stored before a disaster, and that no worker touches until it is over.
+//! Stores tasks before a disaster, in a queue without workers, so that a step can check afterwards that they survived.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
