@@ -105,8 +105,12 @@ async fn blackout(run: &ScenarioContext) {
     run.monitor.set_outage(false);
 }
 
-/// All hosts keep running, but they cannot reach each other, or their disks hang.
 async fn lost_majority(run: &ScenarioContext) {
+    lose_majority_during(run, endure(run)).await;
+}
+
+/// All hosts keep running, but they cannot reach each other, or their disks hang.
+pub(crate) async fn lose_majority_during(run: &ScenarioContext, outage: impl Future<Output = ()>) {
     let is_network = one_in(2);
     let set_broken = |is_broken| {
         run.monitor.set_outage(is_broken);
@@ -119,7 +123,7 @@ async fn lost_majority(run: &ScenarioContext) {
         }
     };
     set_broken(true);
-    endure(run).await;
+    outage.await;
     set_broken(false);
 }
 

@@ -81,7 +81,7 @@ async fn deploy_workers(run: &ScenarioContext) {
     }
 }
 
-/// The leader of a busy webhook hands over to another host, sometimes because it restarts.
+/// The leader of a busy webhook hands over to another host, sometimes because it restarts. Then it loses its majority.
 async fn hand_over_webhook(run: &ScenarioContext) {
     let webhook = SerialWebhook::start(&run.cluster).await;
 
@@ -98,6 +98,15 @@ async fn hand_over_webhook(run: &ScenarioContext) {
             }
         };
         webhook.keeps_flowing_during(change).await;
+        run.recover().await;
+    }
+
+    for _ in 0..2 {
+        let outage = async {
+            sleep(millis(0..500)).await;
+            crate::faults::lose_majority_during(run, sleep(millis(3_000..8_000))).await;
+        };
+        webhook.resumes_after(outage).await;
         run.recover().await;
     }
 }

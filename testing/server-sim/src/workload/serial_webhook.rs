@@ -1,9 +1,9 @@
-//! A webhook with a concurrency of one, whose leader changes without any fault.
+//! A webhook with a concurrency of one, whose leader changes while its host keeps running.
 //!
 //! A single forgotten lease stops such a queue until the lease expires. So does a receiver's throttled group.
 //!
 //! # Invariants (P17)
-//! - Requests continue within seconds of a leader transfer or a clean restart.
+//! - Requests continue within seconds of a leader transfer, a clean restart, or the return of a majority.
 
 use std::cell::Cell;
 use std::io;
@@ -25,6 +25,8 @@ use crate::world::{Process, listen, random, with_network};
 
 /// Less than the lease of a webhook's task, and more than a hand-over takes.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Less than the grace that leases get after an outage, and more than an election takes.
+const PAUSE_AFTER_OUTAGE_MAX: Duration = Duration::from_secs(8);
 /// How many tasks are pushed at a time. They last for a few seconds.
 const BACKLOG: usize = 100;
 
@@ -58,23 +60,37 @@ impl SerialWebhook {
 
     /// Runs `change` while a backlog is being posted, and checks that the requests don't pause.
     pub(crate) async fn keeps_flowing_during(&self, change: impl Future<Output = ()>) {
+        self.push_backlog().await;
+        tokio::join!(self.await_backlog(PAUSE_MAX), change);
+    }
+
+    /// Runs `outage` while a backlog is being posted, and checks that the requests continue soon after it.
+    pub(crate) async fn resumes_after(&self, outage: impl Future<Output = ()>) {
+        self.push_backlog().await;
+        outage.await;
+        self.await_backlog(PAUSE_AFTER_OUTAGE_MAX).await;
+    }
+
+    async fn push_backlog(&self) {
         let (tasks, request) = (vec![NewTask::default(); BACKLOG], request_id());
         let push: &Call<'_, _> =
             call!(|call| call.tasks().push(queue(&self.queue), Some(request), &tasks).await);
         self.cluster.must("push", NEIGHBOUR, push).await;
-        self.last_request.set(Instant::now());
+    }
 
-        let posting = eventually("the backlog is posted", async || {
+    async fn await_backlog(&self, pause_max: Duration) {
+        self.last_request.set(Instant::now());
+        eventually("the backlog is posted", async || {
             let count: &Call<'_, _> = call!(|call| call.queues().counts(&queue(&self.queue)).await);
             let stats = self.cluster.must("count", NEIGHBOUR, count).await.stats;
             if stats.waiting + stats.leased == 0 {
                 return Ok(());
             }
             let pause = self.last_request.get().elapsed();
-            assert!(pause < PAUSE_MAX, "P17: {} has had no request for {pause:?}: {stats:?}", self.queue);
+            assert!(pause < pause_max, "P17: {} has had no request for {pause:?}: {stats:?}", self.queue);
             Err(format!("{stats:?}"))
-        });
-        tokio::join!(posting, change);
+        })
+        .await;
     }
 }
 
