@@ -1,9 +1,11 @@
 //! Connects webhooks to the service of a host.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
+use tokio::time::sleep;
 use z4_service::{BuiltinCaller, JobMonitor, Service, Session, WebhookBackend};
 use z4_tasks::QueueSettings;
 use z4_tasks::command::SetQueue;
@@ -12,6 +14,10 @@ use z4_types::{Failure, QueueName};
 use crate::addresses::{AddressGuard, AllowedAddresses};
 use crate::http::Dialer;
 use crate::worker::Worker;
+
+/// How long a worker of a stopping host tries to reach a new leader for its goodbye. If it fails, the leases that it
+/// doesn't know of have to expire.
+const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Door {
     session: Session,
@@ -79,14 +85,22 @@ impl WebhookBackend for Door {
                 tokio::select! {
                     biased;
                     _ = stop.changed() => {}
-                    _ = phase.wait_for(|phase| *phase != HostPhase::Serving) => {}
+                    () = wait_for_shutdown(&mut phase) => {}
                 }
             };
             worker.run(Box::pin(stopped)).await;
 
             // A leader that is handing over would accept the goodbye, but could not act on it any more.
             drop(phase.wait_for(|phase| *phase != HostPhase::HandingOver).await);
-            worker.leave().await;
+            let give_up = async {
+                wait_for_shutdown(&mut phase).await;
+                sleep(GOODBYE_TIMEOUT).await;
+            };
+            worker.leave(give_up).await;
         })
     }
+}
+
+async fn wait_for_shutdown(phase: &mut watch::Receiver<HostPhase>) {
+    drop(phase.wait_for(|phase| *phase != HostPhase::Serving).await);
 }

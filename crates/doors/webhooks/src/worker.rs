@@ -25,7 +25,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::Instrument as _;
 use z4_service::{
     Consumer, ConsumerEvent, Delivery, DeliveryStream, JobMonitor, LeaseRecall, Session, SubscribeRequest,
@@ -45,8 +45,6 @@ const CREDIT_BYTES: u64 = 16 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long it waits if it cannot open the secrets. That takes a person to fix.
 const SECRETS_PAUSE: Duration = Duration::from_secs(1);
-/// How long it tries to reach a new leader for its goodbye. If it fails, leases that it doesn't know of have to expire.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often it looks for idle connections.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -130,13 +128,33 @@ impl Worker {
     ///
     /// A lease that is committed during a change of leader never reaches us. Only the new leader can end it, and only
     /// if we tell it who we are. So we always connect again, because we may not have heard of the change yet.
-    pub(crate) async fn leave(mut self) {
+    ///
+    /// An outage can last for any time, and leases don't expire during it. So we keep trying until `give_up` ends.
+    pub(crate) async fn leave(mut self, give_up: impl Future<Output = ()>) {
         let has_ever_connected = !self.subscription.id.is_empty();
-        if has_ever_connected && let Ok(Ok(consumer)) = timeout(GOODBYE_TIMEOUT, self.connect()).await {
-            self.consumer = Some(consumer);
+        if has_ever_connected {
+            tokio::select! {
+                biased;
+                () = self.reconnect() => {}
+                () = give_up => {}
+            }
         }
         if let Some((consumer, _)) = self.consumer {
             consumer.leave();
+        }
+    }
+
+    /// Connects to the latest leader, and waits for one if there is none.
+    async fn reconnect(&mut self) {
+        while !self.shared.session.service().handle().is_stopping() {
+            match self.connect().await {
+                Ok(consumer) => {
+                    self.consumer = Some(consumer);
+                    return;
+                }
+                Err(failure) if failure.kind.is_temporary() => sleep(RETRY_PAUSE).await,
+                Err(_) => return,
+            }
         }
     }
 
