@@ -10,24 +10,18 @@ use super::signals::{CounterSample, ThreadLoad};
 use crate::service::Service;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// The load of threads is averaged over this long.
-const LOAD_WINDOW: Duration = Duration::from_secs(30);
 
 pub(super) fn start(service: &Service) {
     service.handle().spawn_job(JobSpec::new("alert-signals"), service, async |service: Service, _| {
-        let mut window = (Instant::now(), thread_load(&service));
+        let mut previous = (Instant::now(), thread_load(&service));
         while !service.handle().is_stopping() {
             sleep(SAMPLE_INTERVAL).await;
-            let sample = counters(&service);
-            service.0.signals.lock().sample(&sample, service.handle().wall());
+            let (sample, load) = (counters(&service), thread_load(&service));
+            let (sampled_at, before) = std::mem::replace(&mut previous, (Instant::now(), load));
 
-            let (began, before) = window;
-            if began.elapsed() >= LOAD_WINDOW {
-                let load = thread_load(&service);
-                service.0.signals.lock().saturated_thread =
-                    load.rates(before, began.elapsed()).saturated_thread();
-                window = (Instant::now(), load);
-            }
+            let mut signals = service.0.signals.lock();
+            signals.sample(&sample, service.handle().wall());
+            signals.sample_load(load.rates(before, sampled_at.elapsed()));
         }
     });
 }

@@ -1,6 +1,7 @@
 //! Alerts that follow from how this host's counters grow: refusals, damage, and saturated threads.
 //! `sampler.rs` reads the counters.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use z4_host::PoolKind;
@@ -15,6 +16,11 @@ const REFUSING_MIN: DurationMs = DurationMs::from_secs(10);
 const DAMAGE_SHOWN_FOR: DurationMs = DurationMs::from_secs(3_600);
 /// A thread is saturated if it works for more than this share of the time.
 const SATURATED: f64 = 0.9;
+/// The load of threads is averaged over this many samples, which cover half a minute.
+const LOAD_SAMPLES: usize = 15;
+/// The time of a sync is counted when the sync ends. A sample can therefore show more work than fits into it, but one
+/// that shows far more is the end of a hang, which has its own alert.
+const LOG_LOAD_MAX: f64 = 2.0;
 
 /// What the latest samples have shown.
 #[derive(Debug, Default)]
@@ -25,7 +31,8 @@ pub(crate) struct HostSignals {
     webhook_pool_full_at: usize,
     refused_tasks: GrowingCounter,
     damage: GrowingCounter,
-    pub(super) saturated_thread: Option<&'static str>,
+    /// The rates of the latest [`LOAD_SAMPLES`] samples, oldest first.
+    loads: VecDeque<ThreadLoad>,
 }
 
 /// One reading of the host's counters.
@@ -84,6 +91,21 @@ impl HostSignals {
         }
     }
 
+    pub(super) fn sample_load(&mut self, rates: ThreadLoad) {
+        self.loads.push_back(ThreadLoad { log_seconds: rates.log_seconds.min(LOG_LOAD_MAX), ..rates });
+        if self.loads.len() > LOAD_SAMPLES {
+            self.loads.pop_front();
+        }
+    }
+
+    fn saturated_thread(&self) -> Option<&'static str> {
+        if self.loads.len() < LOAD_SAMPLES {
+            return None;
+        }
+        ThreadLoad::from_fn(|field| self.loads.iter().map(field).sum::<f64>() / LOAD_SAMPLES as f64)
+            .saturated_thread()
+    }
+
     pub(super) fn alerts(&self, host: &HostId, now: Millis) -> Vec<Alert> {
         let mut alerts = Vec::new();
         for (kind, pool) in PoolKind::ALL.iter().zip(&self.pools) {
@@ -107,7 +129,7 @@ impl HostSignals {
             );
             alerts.push(Condition::DamageFound.alert(&host.0, text));
         }
-        if let Some(thread) = self.saturated_thread {
+        if let Some(thread) = self.saturated_thread() {
             let text =
                 format!("the {thread} thread of host {host} is saturated, and all its shards wait for it");
             alerts.push(Condition::HostBusy.alert(&host.0, text));
@@ -137,19 +159,23 @@ impl GrowingCounter {
 
 impl ThreadLoad {
     pub(super) fn rates(self, before: Self, elapsed: Duration) -> Self {
-        let rate = |total: fn(&Self) -> f64| (total(&self) - total(&before)) / elapsed.as_secs_f64();
+        Self::from_fn(|field| (field(&self) - field(&before)) / elapsed.as_secs_f64())
+    }
+
+    /// Computes each field by calling `compute` with that field's getter.
+    fn from_fn(compute: impl Fn(fn(&Self) -> f64) -> f64) -> Self {
         Self {
-            driver_seconds: rate(|load| load.driver_seconds),
-            log_seconds: rate(|load| load.log_seconds),
-            compaction_seconds: rate(|load| load.compaction_seconds),
-            stalled_seconds: rate(|load| load.stalled_seconds),
-            syncs: rate(|load| load.syncs),
+            driver_seconds: compute(|load| load.driver_seconds),
+            log_seconds: compute(|load| load.log_seconds),
+            compaction_seconds: compute(|load| load.compaction_seconds),
+            stalled_seconds: compute(|load| load.stalled_seconds),
+            syncs: compute(|load| load.syncs),
         }
     }
 
     /// The log is always at work under steady load, and the compaction takes its time while it can. So these two count
     /// only when writes wait for them.
-    pub(super) fn saturated_thread(self) -> Option<&'static str> {
+    fn saturated_thread(self) -> Option<&'static str> {
         let are_syncs_slow = self.syncs < 100.0;
         let are_writes_stalled = self.stalled_seconds > 0.05;
         if self.driver_seconds > SATURATED {
@@ -179,6 +205,22 @@ mod tests {
         ] {
             assert_eq!(load.saturated_thread(), expected, "{load:?}");
         }
+    }
+
+    #[test]
+    fn a_saturated_log_is_reported_only_while_its_disk_is_slow() {
+        let mut signals = HostSignals::default();
+        let mut verdict_after = |samples, log_seconds| {
+            for _ in 0..samples {
+                signals.sample_load(ThreadLoad { log_seconds, syncs: 20.0, ..ThreadLoad::default() });
+            }
+            signals.saturated_thread()
+        };
+        assert_eq!(verdict_after(LOAD_SAMPLES, 1.0), Some("log"));
+        assert_eq!(verdict_after(2, 0.05), None, "the disk has recovered");
+
+        assert_eq!(verdict_after(LOAD_SAMPLES, 0.0), None, "a sync hangs");
+        assert_eq!(verdict_after(1, LOAD_SAMPLES as f64), None, "the sync has ended");
     }
 
     #[test]
