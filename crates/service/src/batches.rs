@@ -155,8 +155,17 @@ impl BatchApi<'_> {
 
         // Only the queue's bucket can tell a repeated push from a new one. Its part refuses the new one.
         let has_seals = self.0.handle().registry().has_version(ClusterVersion::THIRD);
-        if batch.finished.is_some() && has_seals && batch.queues.contains(queue) {
-            return Ok(());
+        if has_seals && batch.queues.contains(queue) {
+            if batch.finished.is_some() {
+                return Ok(());
+            }
+            if batch.is_cancelled {
+                // The home's leader may not have told the part yet.
+                let bucket = BucketId::of(queue);
+                return self
+                    .step(id, BatchCommand::Sweep { bucket, number: batch.sweeps, cancels: true })
+                    .await;
+            }
         }
 
         if batch.is_cancelled || batch.finished.is_some() {

@@ -72,6 +72,26 @@ async fn a_repeated_push_gets_its_first_answer_after_its_batch_has_finished() {
 }
 
 #[tokio::test]
+async fn a_repeated_push_gets_its_first_answer_while_its_batch_is_being_cancelled() {
+    let z4 = Cluster::start(1).await;
+    // The pushes race with the end of the batch.
+    for round in 0..20 {
+        let batch = z4.client.open_batch(NewBatch::new("home")).await.expect("opens");
+        let push = async |request| {
+            z4.client
+                .create("pages", NewTask::new("").batch(batch).request_id(format!("{request}-{round}")))
+                .await
+        };
+        let first = push("first").await.expect("is open");
+        z4.client.cancel_batch(batch).await.expect("cancels");
+
+        let (repeated, new) = tokio::join!(push("first"), push("second"));
+        assert_eq!(repeated.expect("is a repeat"), first);
+        assert_eq!(new.expect_err("is too late").reason(), reason::BATCH_FINISHED);
+    }
+}
+
+#[tokio::test]
 async fn follow_ups_arrive_and_are_counted_in_a_batch_that_has_all_the_queues_it_may_have() {
     let z4 = Cluster::start(1).await;
     let batch = NewBatch::new("home").on_success("callbacks", NewTask::new(""));
