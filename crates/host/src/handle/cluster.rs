@@ -234,6 +234,14 @@ impl HostHandle {
             alerts.extend(cluster.clock_alerts());
             alerts.extend(Condition::HostInMaintenance.alerts(host, cluster.leaving_warnings()));
         }
+        if self.is_removed() && registry.host(host).is_some_and(|own| own.is_member()) {
+            // If the belief is wrong, the other hosts still count this one, and only its own report can tell them.
+            let text = format!(
+                "host {host} is rejecting all calls, because another host has told it that it was removed; if `z4t host \
+                 list` on another host still shows it, restart it"
+            );
+            alerts.push(Condition::HostDown.alert(&host.0, text));
+        }
         alerts.extend(self.health_alerts());
         alerts.extend(self.progress_alerts());
         alerts.extend(registry.alerts());

@@ -83,6 +83,8 @@ async fn a_host_that_is_told_of_its_removal_gives_up_its_leaderships_until_that_
 
     until("the leader believes it", async || machines.all[leader].handle().is_removed()).await;
     until("the third host leads", async || machines.leader(&mail) == Some(other)).await;
+    let warnings = machines.all[leader].handle().warnings();
+    assert!(warnings.iter().any(|text| text.contains("is rejecting all calls")), "{warnings:?}");
 
     // The member catches up with the registry.
     drop(transport);
