@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use z4_host::HostStatus;
 use z4_proto::{reason, v1};
 use z4_service::CallContext;
 use z4_types::{ErrorKind, Failure, HostId, ShardId};
@@ -37,6 +38,9 @@ pub(super) async fn add(
         Err(refusal) => return Err(refusal),
     }
 
+    if registry.members().any(|known| known.id == host) {
+        refuse_idle_member(call, &host)?;
+    }
     if !request.no_wait {
         call.cluster().wait_until_counted(&host).await?;
     }
@@ -122,6 +126,17 @@ fn refuse_leader(call: CallContext<'_>, host: &HostId) -> Result<(), Failure> {
          it as that host's Z4_PEER_ID",
         if leads { "leads the cluster" } else { "answers this call" }
     );
+    Err(Failure::invalid("id", reason::ALREADY_MEMBER, what))
+}
+
+/// Adding a member again doesn't give it a vote, but a caller who hears "added" relies on one.
+fn refuse_idle_member(call: CallContext<'_>, host: &HostId) -> Result<(), Failure> {
+    let (state, verb) = match call.service().handle().registry().host(host).map(|known| known.status) {
+        Some(HostStatus::Draining) => ("drained", "undrain"),
+        Some(HostStatus::Learner) => ("a learner", "promote"),
+        _ => return Ok(()),
+    };
+    let what = format_args!("host {host} is already a member, but is {state}; run `z4t host {verb} {host}`");
     Err(Failure::invalid("id", reason::ALREADY_MEMBER, what))
 }
 

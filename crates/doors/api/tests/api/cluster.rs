@@ -124,6 +124,9 @@ fn adding_a_host_can_be_repeated_until_its_replicas_vote() {
         until("it is draining", async || handle.drain(&host).await.ok()).await;
         until("it has no data", async || (handle.registry().shards_on(&host) == 1).then_some(())).await;
 
+        let drained = cluster.client(0).add_peer(NAMES[2], &address).await.expect_err("it stays drained");
+        assert!(drained.message().contains("z4t host undrain"), "{drained}");
+
         handle.undrain(&host).await.expect("it gets replicas again");
         client.add_peer(NAMES[2], &address).await.expect("its replicas are not in place yet");
     });
