@@ -8,7 +8,7 @@
 
 use z4_types::{HostId, ShardId};
 
-use crate::host::HostStatus;
+use crate::host::{HostRecord, HostStatus};
 use crate::limits::{MOVES_MAX, REPLICATION_MAX};
 use crate::placement::PlacementRules;
 use crate::plan::host_selection::PlacementChoice;
@@ -156,14 +156,7 @@ impl Registry {
             if let Some(obstacle) = choice.obstacle(host, replica.role).or(crowding) {
                 let name = shard.name.clone();
                 let why = format!("{} {obstacle}", host.id);
-                let first = |verb| {
-                    RegistryRefusal::Invalid(format!("{why}; run `z4t host {verb} {}` first", host.id))
-                };
-                return Err(match host.status {
-                    HostStatus::Learner | HostStatus::Standby => first("promote"),
-                    HostStatus::Draining => first("undrain"),
-                    _ => RegistryRefusal::Unplaceable { name, why },
-                });
+                return Err(inactive_host(host, &why).unwrap_or(RegistryRefusal::Unplaceable { name, why }));
             }
         }
 
@@ -176,6 +169,16 @@ impl Registry {
         self.shards.insert(shard);
         Ok(())
     }
+}
+
+/// Returns a refusal that says how to activate `host`, if its status keeps it from voting.
+pub(super) fn inactive_host(host: &HostRecord, why: &str) -> Option<RegistryRefusal> {
+    let verb = match host.status {
+        HostStatus::Learner | HostStatus::Standby => "promote",
+        HostStatus::Draining => "undrain",
+        HostStatus::Active | HostStatus::Removed => return None,
+    };
+    Some(RegistryRefusal::Invalid(format!("{why}; run `z4t host {verb} {}` first", host.id)))
 }
 
 fn adjusted(shard: &mut ShardRecord) -> &mut PlacementRules {

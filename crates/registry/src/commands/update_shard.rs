@@ -4,8 +4,9 @@
 //! A placement that can be met in part is accepted, because the missing hosts may come later. One that no host fits
 //! is refused, because it is most likely a typing mistake.
 
-use z4_types::ShardId;
+use z4_types::{ClusterVersion, ShardId};
 
+use super::replicas::inactive_host;
 use crate::host::HostRecord;
 use crate::placement::PlacementRules;
 use crate::plan::host_selection::PlacementChoice;
@@ -42,6 +43,12 @@ impl Registry {
             let text =
                 format!("host {} is {}; start it before you pin a voter to it", host.id, host.liveness);
             return Err(RegistryRefusal::Invalid(text));
+        }
+        let inactive = |host: &HostRecord| inactive_host(host, &format!("{} is {}", host.id, host.status));
+        if self.has_version(ClusterVersion::THIRD)
+            && let Some(refusal) = self.hosts.iter().filter(is_new_pin).find_map(inactive)
+        {
+            return Err(refusal);
         }
         if self.has_majority(old) {
             self.require_working_voters(&shard)?;

@@ -303,3 +303,17 @@ fn the_only_voter_stays_if_the_missing_target_of_its_move_is_removed() {
         assert_eq!(registry.replica_on(ShardId(1), &from).is_some_and(|replica| replica.is_wanted()), stays);
     }
 }
+
+#[test]
+fn an_update_cannot_pin_a_voter_to_a_host_that_gets_no_vote() {
+    let standby = RegistryCommand::AddStandby { host: host(4), address: address(4), instance: 4 };
+    for (idle, command) in [(host(3), RegistryCommand::DrainHost { host: host(3) }), (host(4), standby)] {
+        for version in [2, 3] {
+            let mut registry = cluster(4, version);
+            accept(&mut registry, &command);
+            let placement = PlacementRules::default().pin(&*idle.0);
+            let update = registry.apply(&RegistryCommand::UpdateShard { shard: ShardId(1), placement });
+            assert_eq!(update.is_ok(), version == 2, "{idle}: {update:?}");
+        }
+    }
+}
