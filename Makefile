@@ -32,7 +32,7 @@ site:
 report: programs
 	xtask/report-card.sh $(PROGRAMS)
 
-## Prints how many lines of each crate the tests and a short simulation run. Needs micromamba.
+## Prints how many lines of each crate the tests and a short simulation run. Needs llvm-cov or micromamba.
 coverage:
 	xtask/coverage.sh
 
