@@ -415,7 +415,7 @@ fn find(
 ) -> Result<LocalQueryResult, ReplicaFault> {
     let index = store.meta().applied;
     if let [question] = questions
-        && let Some(answer) = machine.short_query(store, question)?
+        && let Some(answer) = machine.short_query(store, now, question)?
     {
         return Ok(LocalQueryResult::answered(index, vec![answer], permit));
     }

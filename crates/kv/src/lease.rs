@@ -172,6 +172,17 @@ pub(crate) fn look(
     state_with_keys(rows, meta, now, id, keys).map(Ok)
 }
 
+/// Returns the state of a lease with its keys, if they are as quick to read as a short range.
+pub(crate) fn look_if_small(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    now: ShardTime,
+    id: LeaseId,
+) -> Result<Option<KvResponse>, ReplicaFault> {
+    let (keys, bytes) = keys(rows, id, &[], crate::short_ranges::BYTES_MAX)?;
+    (bytes <= crate::short_ranges::BYTES_MAX).then(|| state_with_keys(rows, meta, now, id, keys)).transpose()
+}
+
 /// Returns the state of a lease, with some of its keys that follow `after`.
 pub(crate) fn keys_after(
     rows: &dyn RowReader,

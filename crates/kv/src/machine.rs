@@ -139,9 +139,19 @@ impl RowMachine for KvMachine {
         answer(rows, &self.state.meta, now, question)
     }
 
-    fn short_query(&self, rows: &dyn RowReader, question: &Bytes) -> Result<Option<Bytes>, ReplicaFault> {
+    fn short_query_at(
+        &self,
+        rows: &dyn RowReader,
+        now: ShardTime,
+        question: &Bytes,
+    ) -> Result<Option<Bytes>, ReplicaFault> {
         match ReadRequest::decode(question) {
             Ok(ReadRequest::Range(range)) => short_ranges::read(rows, &self.state.meta, &range),
+            // This is how a renewal's permissions are checked, so it must not wait behind its user's long reads.
+            Ok(ReadRequest::Lease { id, with_keys: true }) => {
+                let state = lease::look_if_small(rows, &self.state.meta, now, id.into())?;
+                Ok(state.map(|state| encode_answer(&Ok(state))))
+            }
             _ => Ok(None),
         }
     }

@@ -19,7 +19,7 @@ use crate::rows::{Meta, Value};
 
 /// The most keys and bytes of a short range. Reading them takes less time than a transaction of the usual size limit.
 const KEYS_MAX: u64 = if cfg!(test) { 4 } else { 128 };
-const BYTES_MAX: usize = 64 << 10;
+pub(crate) const BYTES_MAX: usize = 64 << 10;
 
 /// Returns the encoded answer, if the request is for all current pairs of a short range.
 pub(crate) fn read(

@@ -101,6 +101,19 @@ pub trait RowMachine: Send + 'static {
         Ok(None)
     }
 
+    /// Does the same as [`RowMachine::short_query`]. Implement this instead if some answers depend on the time.
+    ///
+    /// # Errors
+    /// As [`RowMachine::query`].
+    fn short_query_at(
+        &self,
+        rows: &dyn RowReader,
+        _now: ShardTime,
+        question: &Bytes,
+    ) -> Result<Option<Bytes>, ReplicaFault> {
+        self.short_query(rows, question)
+    }
+
     /// Rebuilds what the machine has in memory from `rows`. This is called once at the start, before any other method,
     /// and again whenever a snapshot has replaced the rows. A new shard has no rows.
     ///

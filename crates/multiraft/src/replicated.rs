@@ -312,9 +312,14 @@ impl ReplicatedMachine {
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub fn short_query(&self, store: &ShardStore, question: &Bytes) -> Result<Option<Bytes>, ReplicaFault> {
+    pub fn short_query(
+        &self,
+        store: &ShardStore,
+        now: ShardTime,
+        question: &Bytes,
+    ) -> Result<Option<Bytes>, ReplicaFault> {
         let Some((machine, _)) = &self.inline else { return Ok(None) };
-        machine.short_query(&MachineRows(store), question)
+        machine.short_query_at(&MachineRows(store), now, question)
     }
 
     /// Returns a function that answers `question` from a view, if that takes long. See [`RowMachine::long_query`].

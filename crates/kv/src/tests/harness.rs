@@ -125,7 +125,9 @@ impl Harness {
             };
             answer.expect("the rows are good")
         });
-        if let Some(short) = self.machine.short_query(&self.rows, &bytes).expect("the rows are good") {
+        if let Some(short) =
+            self.machine.short_query_at(&self.rows, self.now(), &bytes).expect("the rows are good")
+        {
             assert_eq!(short, answer, "both ways to read give the same answer");
         }
         decode_answer(&answer).expect("written by the machine")

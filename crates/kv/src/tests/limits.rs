@@ -54,11 +54,27 @@ fn a_read_is_refused_only_if_its_own_page_is_too_large() {
 
 #[test]
 fn only_short_ranges_are_read_on_the_thread_of_the_shards() {
-    let is_short = |sizes: &[usize]| {
-        let Harness { machine, rows, .. } = store(sizes);
-        machine.short_query(&rows, &ReadRequest::Range(all()).encode()).expect("the rows are good").is_some()
-    };
+    let is_short = |sizes: &[usize]| is_answered_at_once(&store(sizes), &ReadRequest::Range(all()));
     assert_eq!([&[1; 4][..], &[1; 5], &[QUARTER]].map(is_short), [true, false, false]);
+}
+
+#[test]
+fn the_keys_of_a_small_lease_are_listed_without_waiting_for_a_view() {
+    let is_short = |keys: u16| {
+        let mut store = store(&[]);
+        store.run(&Command::Grant { id: 7, seconds: 60 }).expect("is granted");
+        for key in 0..keys {
+            let put = Put { key: format!("lock/{key}").into(), lease: 7, ..Put::default() };
+            store.run(&Command::Put(put)).expect("is set");
+        }
+        is_answered_at_once(&store, &ReadRequest::Lease { id: 7, with_keys: true })
+    };
+    assert_eq!([0, 1, 1_000].map(is_short), [true, true, false]);
+}
+
+fn is_answered_at_once(store: &Harness, question: &ReadRequest) -> bool {
+    let answer = store.machine.short_query_at(&store.rows, store.now(), &question.encode());
+    answer.expect("the rows are good").is_some()
 }
 
 #[test]
