@@ -31,7 +31,7 @@ use z4_kv::{
 use z4_service::defect;
 use z4_types::Failure;
 
-use crate::store::{Store, unexpected};
+use crate::store::{RETRY_AFTER, Store, unexpected};
 use crate::watch_hub::{Subscription, WatchHub};
 
 /// The duration of the lease that we create for a client that does not bring one, in seconds. Nobody renews it.
@@ -235,9 +235,13 @@ impl Drop for Leaving {
             otherwise: Vec::new(),
         };
 
-        // If this fails, the key is deleted when its lease ends.
-        let store = self.store.clone();
-        self.runtime.spawn(async move { drop(store.run(&Command::Txn(txn)).await) });
+        // The key blocks all later waiters. If this host stops first, the key is deleted when its lease ends.
+        let (store, command) = (self.store.clone(), Command::Txn(txn));
+        self.runtime.spawn(async move {
+            while store.run(&command).await.is_err_and(|failure| store.is_worth_retrying(&failure)) {
+                sleep(RETRY_AFTER).await;
+            }
+        });
     }
 }
 

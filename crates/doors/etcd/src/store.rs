@@ -15,7 +15,7 @@ use crate::stream_memory::StreamMemory;
 use crate::{failures, members};
 
 /// How long to wait before a query is repeated, if it could not be answered.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// A caller's access to the key-value store. Cheap to clone.
 #[derive(Clone)]
