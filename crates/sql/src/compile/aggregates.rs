@@ -5,8 +5,8 @@
 //! brackets.
 
 use sqlparser::ast::{
-    Expr, FunctionArgumentClause, Ident, NamedWindowExpr, WindowFrameBound, WindowFrameUnits, WindowSpec,
-    WindowType,
+    Expr, FunctionArgumentClause, Ident, NamedWindowDefinition, NamedWindowExpr, WindowFrameBound,
+    WindowFrameUnits, WindowSpec, WindowType,
 };
 
 use super::arithmetic::{arithmetic, is_exact};
@@ -184,15 +184,16 @@ impl Compiler<'_> {
 
     /// Returns an OVER clause.
     fn window(&mut self, window: &WindowType) -> Result<String> {
+        // A window must not use itself.
+        let windows = std::mem::take(&mut self.scope().windows);
         let WindowSpec { window_name, partition_by, order_by, window_frame } = match window {
-            WindowType::WindowSpec(spec) => spec.clone(),
-            WindowType::NamedWindow(name) => self.named_window(name)?,
+            WindowType::WindowSpec(spec) => spec,
+            WindowType::NamedWindow(name) => named_window(&windows, name)?,
         };
         if let Some(name) = window_name {
             return refuse(format!("a window that extends the window {name}: write it out"));
         }
-        // A window must not use itself.
-        let windows = std::mem::take(&mut self.scope().windows);
+        let was_in_window = std::mem::replace(&mut self.is_in_window, true);
         let mut last_type = Type::Null;
         let mut key = |compiler: &mut Self, key: &Expr| match position(key) {
             Some(_) => refuse("the position of a column in a window: name the column"),
@@ -205,30 +206,17 @@ impl Compiler<'_> {
         } else {
             format!("PARTITION BY {}", partitions.join(", "))
         };
-        sql += &self.order_by(&order_by, key)?;
+        sql += &self.order_by(order_by, key)?;
         if let Some(frame) = window_frame {
             let countable =
                 frame.units == WindowFrameUnits::Rows || matches!(last_type, Type::Int | Type::Double);
             let start = self.frame_bound(&frame.start_bound, countable)?;
-            let end =
-                self.frame_bound(&frame.end_bound.unwrap_or(WindowFrameBound::CurrentRow), countable)?;
+            let end = self
+                .frame_bound(frame.end_bound.as_ref().unwrap_or(&WindowFrameBound::CurrentRow), countable)?;
             sql += &format!(" {} BETWEEN {start} AND {end}", frame.units);
         }
-        self.scope().windows = windows;
+        (self.scope().windows, self.is_in_window) = (windows, was_in_window);
         Ok(format!(" OVER ({sql})"))
-    }
-
-    fn named_window(&mut self, name: &Ident) -> Result<WindowSpec> {
-        match self
-            .scope()
-            .windows
-            .iter()
-            .find(|window| window.0.value.eq_ignore_ascii_case(&name.value))
-            .map(|window| &window.1)
-        {
-            Some(NamedWindowExpr::WindowSpec(spec)) => Ok(spec.clone()),
-            _ => Err(Error::new(3579, "HY000", format!("Window name '{name}' is not defined"))),
-        }
     }
 
     fn frame_bound(&mut self, bound: &WindowFrameBound, countable: bool) -> Result<String> {
@@ -243,5 +231,12 @@ impl Compiler<'_> {
         }
         let distance = self.expr(distance)?;
         Ok(format!("{} {direction}", self.known_int(&distance, 0..=i64::MAX, "a distance")?))
+    }
+}
+
+fn named_window<'a>(windows: &'a [NamedWindowDefinition], name: &Ident) -> Result<&'a WindowSpec> {
+    match windows.iter().find(|window| window.0.value.eq_ignore_ascii_case(&name.value)) {
+        Some(NamedWindowDefinition(_, NamedWindowExpr::WindowSpec(spec))) => Ok(spec),
+        _ => Err(Error::new(3579, "HY000", format!("Window name '{name}' is not defined"))),
     }
 }

@@ -153,19 +153,22 @@ impl Compiler<'_> {
         };
         self.scope().is_testing = false;
         if self.context.explain {
-            self.note_conditions(filter);
+            self.note_conditions(filter)?;
         }
         Ok(sql)
     }
 
-    fn note_conditions(&mut self, filter: &Expr) {
+    fn note_conditions(&mut self, filter: &Expr) -> Result<()> {
         match bare(filter) {
             Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
-                self.note_conditions(left);
-                self.note_conditions(right);
+                self.note_conditions(left)?;
+                self.note_conditions(right)
             }
             one => {
-                self.conditions.push(Condition { text: one.to_string(), bounds: self.possible_bounds(one) })
+                let text = one.to_string();
+                self.spend(text.len())?;
+                self.conditions.push(Condition { text, bounds: self.possible_bounds(one) });
+                Ok(())
             }
         }
     }

@@ -116,6 +116,8 @@ pub(super) struct Compiler<'a> {
     pub(super) column_sizes: ColumnSizes,
     /// How deep in an expression the compiler is.
     pub(super) depth: usize,
+    /// Whether the compiler is inside the definition of a window, at any depth.
+    pub(super) is_in_window: bool,
     tables: usize,
     output_bytes: usize,
 }
@@ -133,6 +135,7 @@ impl<'a> Compiler<'a> {
             assignments: Assignments::default(),
             column_sizes: ColumnSizes::default(),
             depth: 0,
+            is_in_window: false,
             tables: 0,
             output_bytes: 0,
         }

@@ -27,6 +27,10 @@ impl Compiler<'_> {
         limit: Option<i64>,
     ) -> Result<QueryBlock> {
         let (group_by, has_rollup) = check_clauses(select)?;
+        // A scope has a copy of its windows. If they could nest, each level would copy all deeper ones.
+        if self.is_in_window && !select.named_window.is_empty() {
+            return refuse("a WINDOW clause inside another window: write it out after OVER");
+        }
         let (mut from, fields) = self.tables(&select.from)?;
         self.scopes.push(Scope { fields, windows: select.named_window.clone(), ..Scope::default() });
         let mut filters =

@@ -266,3 +266,37 @@ fn ignoring_case_is_limited_by_the_size_of_the_classes() {
     }
     assert_eq!(client.rows(&statement(r"[\\s\\S]?", 2, "i")), ["1"]);
 }
+
+#[test]
+fn nesting_or_repeating_a_large_expression_does_not_multiply_the_compilers_memory() {
+    with_large_stack(|| {
+        let mut client = Client::new();
+        let mut peak = |sql: String| allocation_counter::measure(|| drop(client.run(&sql, &[]))).bytes_max;
+
+        let large = format!("(SELECT version IN ({}) FROM kv)", ["1"; 5_000].join(","));
+        let alone = peak(format!("SELECT {large} FROM kv"));
+        for level in [
+            "SUM(1) OVER (ORDER BY #)",
+            "SUM(1) OVER (PARTITION BY #)",
+            "(SELECT SUM(1) OVER (ORDER BY #) FROM kv)",
+            "(SELECT SUM(1) OVER w FROM kv WINDOW w AS (ORDER BY #))",
+            "(WITH w AS (SELECT # AS a) SELECT a FROM w)",
+            "(SELECT a FROM (SELECT # AS a) t)",
+            "(SELECT 1 FROM kv WHERE # ORDER BY 1)",
+            "(SELECT 1 FROM kv GROUP BY version HAVING #)",
+            "(SELECT GROUP_CONCAT(1 ORDER BY #) FROM kv)",
+        ] {
+            let nested = (0..10).fold(large.clone(), |inner, _| level.replace('#', &inner));
+            for verb in ["SELECT", "EXPLAIN SELECT"] {
+                let bytes = peak(format!("{verb} {nested} FROM kv"));
+                assert!(bytes < 2 * alone, "{verb} {level} takes {bytes} bytes instead of {alone}");
+            }
+        }
+
+        // Each position compiles the argument again.
+        let argument = format!("(SELECT 1 WHERE EXISTS(SELECT 1 AS {}))", "a".repeat(500_000));
+        let positions = ["1"; 400].join(",");
+        let bytes = peak(format!("EXPLAIN SELECT GROUP_CONCAT({argument} ORDER BY {positions}) FROM kv"));
+        assert!(bytes < 80 << 20, "EXPLAIN takes {bytes} bytes");
+    });
+}
