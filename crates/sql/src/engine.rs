@@ -163,7 +163,7 @@ impl Engine {
         if let (false, Some(limit)) = (query.limited, default_limit) {
             query.sql += &format!(" LIMIT {limit}");
         }
-        let mut statement = sqlite::prepare(&self.connection, &query.sql)?;
+        let mut statement = sqlite::prepare(&self.connection, &query.sql, query.value_bytes_max)?;
         let mut rows = statement.raw_query();
         let mut next = rows.next()?;
         sink.columns(&query.columns)?;
@@ -211,8 +211,8 @@ impl Engine {
                 Setting::Query(tokens) => {
                     let query = compile(&tokens, 0, context)?;
                     context.parameters = context.parameters.map(|all| &all[tokens.parameters..]);
-                    let value: Cell =
-                        sqlite::prepare(&self.connection, &query.sql)?.query_row([], |row| row.get(0))?;
+                    let value: Cell = sqlite::prepare(&self.connection, &query.sql, query.value_bytes_max)?
+                        .query_row([], |row| row.get(0))?;
                     let ty = query.columns[0].ty;
                     if name.starts_with('@') {
                         session.set_user_variable(&name, value, ty)?;

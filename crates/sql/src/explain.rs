@@ -26,10 +26,14 @@ pub(crate) fn columns() -> Vec<Column> {
 pub(crate) fn explain(connection: &Connection, query: &CompiledQuery, rows_max: u64) -> Result<Vec<Step>> {
     // Planning is deterministic, so the plans have the same indexes both times.
     Reads::start(rows_max, true);
-    let mut outline = crate::sqlite::prepare(connection, &format!("EXPLAIN QUERY PLAN {}", query.sql))?;
+    let mut outline = crate::sqlite::prepare(
+        connection,
+        &format!("EXPLAIN QUERY PLAN {}", query.sql),
+        query.value_bytes_max,
+    )?;
     let lines = outline.query_map([], |row| row.get(3))?.collect::<rusqlite::Result<Vec<String>>>()?;
     Reads::start(rows_max, true);
-    let mut statement = crate::sqlite::prepare(connection, &query.sql)?;
+    let mut statement = crate::sqlite::prepare(connection, &query.sql, query.value_bytes_max)?;
     let mut rows = statement.raw_query();
     while rows.next()?.is_some() {}
     let reads = READS.take();

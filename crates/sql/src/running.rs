@@ -80,9 +80,9 @@ impl From<rusqlite::Error> for Error {
         FAILURE.take().unwrap_or_else(|| match (error.sqlite_error_code(), error) {
             // Temporary files are in memory, so they fail for the same reason.
             (Some(OutOfMemory | DiskFull | SystemIoFailure), _) => Self::out_of_memory(),
-            (Some(TooBig), _) => {
-                Self::limit("a value or a row of the query is too large: select fewer or smaller columns")
-            }
+            (Some(TooBig), _) => Self::limit(
+                "a value or a row of the query is too large: select fewer or smaller columns, or simplify it",
+            ),
             (_, rusqlite::Error::SqlInputError { msg, .. }) => {
                 Self::unsupported(format!("this query: {msg}"))
             }

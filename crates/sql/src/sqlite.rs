@@ -26,7 +26,7 @@ pub use plan::METADATA_PAIRS_MAX;
 pub(crate) use plan::{NO_END_MS, Plan};
 
 use crate::error::{Result, UNREADABLE};
-use crate::functions::{Cell, FUNCTIONS, VALUE_BYTES_MAX};
+use crate::functions::{Cell, FUNCTIONS};
 use crate::running;
 
 /// How many instructions SQLite runs before it asks whether to go on: some tens of microseconds.
@@ -36,7 +36,6 @@ pub(crate) fn open() -> Result<Connection> {
     memory::count_allocations();
     let mut connection = Connection::open_with_flags_and_vfs("z4", OpenFlags::default(), "memdb")?;
     connection.execute_batch("PRAGMA temp_store = FILE")?;
-    connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX as i32)?;
     connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     for &function in FUNCTIONS.values() {

@@ -25,6 +25,8 @@ pub(crate) struct CompiledQuery {
     /// Whether the query has a LIMIT of its own.
     pub(crate) limited: bool,
     pub(crate) conditions: Vec<Condition>,
+    /// The largest value or temporary row that the query may handle.
+    pub(crate) value_bytes_max: usize,
 }
 
 /// Compiles the query that starts at a token.
@@ -39,8 +41,14 @@ pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Re
     }
     let columns = block.items.iter().map(Field::column).collect();
     let sql = block.sql();
-    compiler.column_sizes.check(&sql, &block.items)?;
-    Ok(CompiledQuery { sql, columns, limited: query.limit_clause.is_some(), conditions: compiler.conditions })
+    let value_bytes_max = compiler.column_sizes.check(&sql, &block.items)?;
+    Ok(CompiledQuery {
+        sql,
+        columns,
+        limited: query.limit_clause.is_some(),
+        conditions: compiler.conditions,
+        value_bytes_max,
+    })
 }
 
 /// A compiled query: what comes before the select list, the list, and what follows it.

@@ -14,6 +14,7 @@ use std::ptr::null_mut;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
+use rusqlite::limits::Limit;
 use rusqlite::{Connection, Statement, ffi};
 
 use crate::error::{Error, Result};
@@ -84,7 +85,14 @@ impl Drop for Reservation {
 ///
 /// A short statement can take minutes to compile, and SQLite rarely calls its progress handler meanwhile. However, it
 /// gives up as soon as an allocation fails. `compile/expansion.rs` bounds the loops in which it doesn't allocate.
-pub(crate) fn prepare<'a>(connection: &'a Connection, sql: &str) -> Result<Statement<'a>> {
+///
+/// `value_bytes_max` applies until the connection's next statement is prepared.
+pub(crate) fn prepare<'a>(
+    connection: &'a Connection,
+    sql: &str,
+    value_bytes_max: usize,
+) -> Result<Statement<'a>> {
+    connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, value_bytes_max as i32)?;
     UNTIL_CHECK.set(Some(ALLOCATIONS_PER_CHECK));
     let statement = connection.prepare(sql);
     UNTIL_CHECK.set(None);

@@ -71,8 +71,8 @@ fn a_kill_ends_a_statement_that_sqlite_is_still_compiling() {
         client.run(&form.replace('?', &query(1)), &[]).expect("is valid");
         let checks_for_one_use = 1_000_000 - client.source.checks_left.get().expect("was set");
 
-        client.source.checks_left.set(Some(checks_for_one_use + 250));
-        assert_eq!(client.error(&form.replace('?', &query(50))).code, 1317, "{form}");
+        client.source.checks_left.set(Some(checks_for_one_use + 90));
+        assert_eq!(client.error(&form.replace('?', &query(18))).code, 1317, "{form}");
     }
 }
 
@@ -298,5 +298,32 @@ fn nesting_or_repeating_a_large_expression_does_not_multiply_the_compilers_memor
         let positions = ["1"; 400].join(",");
         let bytes = peak(format!("EXPLAIN SELECT GROUP_CONCAT({argument} ORDER BY {positions}) FROM kv"));
         assert!(bytes < 80 << 20, "EXPLAIN takes {bytes} bytes");
+    });
+}
+
+#[test]
+fn a_statement_may_be_large_or_have_large_values_but_not_both() {
+    with_large_stack(|| {
+        let mut client = Client::new();
+        let compare = |times: usize, bytes: usize| {
+            let values = format!("SELECT REPEAT('a', {bytes} + 0 * version) AS x FROM kv LIMIT 1 OFFSET 0");
+            let uses = "a, ".repeat(times);
+            let inner = format!(
+                "SELECT COALESCE({uses}NULL) AS a FROM (SELECT (x = x) = NULL AS a FROM ({values}) b) c"
+            );
+            format!("SELECT COALESCE({uses}1) FROM ({inner}) d")
+        };
+        assert_eq!(client.rows(&compare(2, 8_000_000)), ["1"]);
+        assert_eq!(client.rows(&compare(60, 1_000)), ["1"]);
+        let error = client.error(&compare(60, 8_000_000));
+        assert!(error.message.contains("too large"), "{error:?}");
+        assert_eq!(client.rows(&compare(2, 8_000_000)), ["1"], "the lower limit has ended");
+
+        let numbers = Vec::from_iter((0..5_000).map(|number| number.to_string())).join(",");
+        let uses = "a, ".repeat(40);
+        let constants = format!(
+            "WITH t AS (SELECT version IN (version, {numbers}) AS a FROM kv) SELECT CONCAT({uses}'') FROM t"
+        );
+        assert!(client.error(&constants).message.contains("reuses large expressions"));
     });
 }
