@@ -49,6 +49,10 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
         )));
     }
 
+    // An earlier run may have been interrupted. Our caller stops all other hosts when we succeed.
+    let unfinished = remove_peer::leaving_hosts(names.iter().copied(), &z4.client.list_shards().await?);
+    others.extend(unfinished.iter().filter(|host| !hosts.contains(host)).cloned());
+
     let mut preview = Preview::of(z4).await?;
     if others.is_empty() {
         preview.line("removes", "nothing: there are no other hosts");
@@ -68,7 +72,7 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
         host_drain::undrain(z4, host, Wait { no_wait: true }).await?;
     }
     for host in others {
-        match drain {
+        match drain && !unfinished.contains(&host) {
             true => host_drain::move_off(z4, host, false).await?,
             false => remove_peer::remove(z4, host, false).await?,
         }

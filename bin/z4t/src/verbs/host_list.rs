@@ -69,7 +69,12 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             host.kinds.join(",").into(),
         ]);
     }
-    table.print()
+    table.print()?;
+
+    for host in super::remove_peer::leaving_hosts(info.members.iter().map(|member| &member.id), &shards) {
+        output::talk(format_args!("{host} is being removed, but still holds data; keep it running"));
+    }
+    Ok(())
 }
 
 /// Returns what the hosts say about themselves. The list is useful without that, if the user may not ask or the server

@@ -5,10 +5,11 @@
 //! majority. So this says "peer removed" when the host can be stopped, and with `--no-wait` it says that it cannot be
 //! stopped yet.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use z4_client::{Error, ErrorKind};
+use z4_client::{Error, ErrorKind, ShardPlacement};
 use z4_types::reason;
 
 use crate::args::HostRemove;
@@ -37,6 +38,16 @@ pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure>
 pub(super) enum LeaveReason {
     Drained,
     ForGood,
+}
+
+/// Returns the hosts that were removed, but still have replicas. They are no longer listed as members.
+pub(super) fn leaving_hosts<'a>(
+    members: impl Iterator<Item = &'a String>,
+    shards: &[ShardPlacement],
+) -> BTreeSet<String> {
+    let members = BTreeSet::from_iter(members);
+    let holders = shards.iter().flat_map(|shard| &shard.replicas).map(|replica| &replica.host);
+    holders.filter(|host| !members.contains(host)).cloned().collect()
 }
 
 /// Adds to a preview what `hosts` have, and who remains. A dry run fails where the registry would refuse.

@@ -91,3 +91,18 @@ async fn p17_an_isolated_host_sends_a_long_poll_away_before_its_deadline() {
     let (status, body) = answer.expect("it answers");
     assert_eq!(status, 503, "{body}");
 }
+
+#[tokio::test]
+async fn p19_host_keep_waits_for_a_host_whose_removal_was_interrupted() {
+    const REPEATED: &str = r#"
+z4t host remove peer3 --yes --no-wait
+[[ $(z4t host list 2>&1) == *'peer3 is being removed'* ]]
+[[ $(z4t host keep peer1 peer2 --yes --dry-run 2>&1) == *'peer3; its replicas'* ]]
+"#;
+    let mut cluster = Cluster::start(3).await;
+    // Without the second host, the third cannot give up its votes.
+    cluster.servers[1].kill().expect("it runs");
+    let third_is_needed = async || cluster.client.create(QUEUE, once("")).await.ok();
+    until("the others serve", third_is_needed).await;
+    assert_eq!(cluster.bash(REPEATED, ""), Ok(()));
+}
