@@ -62,8 +62,11 @@ impl Cluster for ClusterService {
 
 /// Returns the member with this number, or the failure that etcd has for an unknown one.
 fn find(store: &Store, member: u64) -> Result<KnownMember, Failure> {
-    let found = members::find(store.operate()?, member);
-    found.ok_or_else(|| failures::failure(ErrorKind::NotFound, "member not found"))
+    members::find(store.operate()?, member).ok_or_else(member_not_found)
+}
+
+fn member_not_found() -> Failure {
+    failures::failure(ErrorKind::NotFound, "member not found")
 }
 
 /// Returns the address in a list of URLs. etcd allows several. We need one, because a host of z4 has one address for
@@ -129,7 +132,7 @@ async fn add(store: Store, request: pb::MemberAddRequest) -> Result<pb::MemberAd
 /// Removes a host, and waits until all its data has moved to other hosts. Until then it has to go on running.
 async fn remove(store: Store, request: pb::MemberRemoveRequest) -> Result<pb::MemberRemoveResponse, Failure> {
     let handle = store.operate()?;
-    match find(&store, request.id)? {
+    match members::find_to_remove(handle, request.id).ok_or_else(member_not_found)? {
         KnownMember::Invited(address) => {
             store.call().cluster().change(|handle| handle.withdraw_invitation(&address)).await?
         }

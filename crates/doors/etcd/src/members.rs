@@ -38,14 +38,23 @@ pub(crate) enum KnownMember {
 /// Returns the member with this number.
 pub(crate) fn find(handle: &HostHandle, member: u64) -> Option<KnownMember> {
     let registry = handle.registry();
-    let is_it = |host: &&HostRecord| {
-        [number(host.id.0.as_bytes()), number(host.address.as_bytes())].contains(&member)
-    };
-    if let Some(host) = registry.members().find(is_it) {
+    if let Some(host) = registry.members().find(|host| has_number(host, member)) {
         return Some(KnownMember::Host(host.clone()));
     }
     let invited = registry.invited.iter().find(|invited| number(invited.address.as_bytes()) == member);
     invited.map(|invited| KnownMember::Invited(invited.address.clone()))
+}
+
+/// Does the same as [`find`], but also finds a removed host that still has replicas.
+pub(crate) fn find_to_remove(handle: &HostHandle, member: u64) -> Option<KnownMember> {
+    find(handle, member).or_else(|| {
+        let registry = handle.registry();
+        registry.hosts_with_data().find(|host| has_number(host, member)).cloned().map(KnownMember::Host)
+    })
+}
+
+fn has_number(host: &HostRecord, member: u64) -> bool {
+    [number(host.id.0.as_bytes()), number(host.address.as_bytes())].contains(&member)
 }
 
 /// Returns all members of the cluster, as the messages of etcd's API.

@@ -111,7 +111,8 @@ impl AddressGuard {
         let registry = self.service.handle().registry();
         let is_our_number = self.own_ports.contains(&address.port());
         let suffix = format!(":{}", address.port());
-        let announced = registry.members().flat_map(|host| host.doors.values().chain([&host.address]));
+        let announced =
+            registry.hosts_with_data().flat_map(|host| host.doors.values().chain([&host.address]));
         let candidates = Vec::from_iter(announced.filter(|known| is_our_number || known.ends_with(&suffix)));
         if candidates.is_empty() && !is_our_number {
             return false;

@@ -30,8 +30,11 @@ pub(crate) async fn finish(service: Service) {
     let session = service.session(BuiltinCaller::Host);
     while handle.is_forking() && !handle.is_stopping() {
         let copied = handle.fork_hosts();
-        let coordinator =
-            handle.registry().members().map(|host| host.id.clone()).find(|host| copied.contains(host));
+        let coordinator = {
+            let registry = handle.registry();
+            let hosts = registry.members().chain(registry.hosts_with_data());
+            hosts.map(|host| host.id.clone()).find(|host| copied.contains(host))
+        };
         if coordinator.as_ref() == Some(&handle.identity().host) {
             let call = session.call_until(Deadline::of(Some(CALL_MAX), Duration::ZERO));
             let failure = Box::pin(call.recovery().fork(&copied)).await.err();
