@@ -85,6 +85,12 @@ fn describe(preview: &mut Preview, planned: &RescueResponse, takeover: bool) {
         );
         preview.fact("complete_until", time(planned.complete_until_ms));
     } else {
+        if planned.complete_until_ms > 0 {
+            preview.line(
+                "promotes",
+                "the standby, and drops placement rules that only the main region can satisfy",
+            );
+        }
         let intact = planned.shards.iter().filter(|shard| shard.fate == "intact").count();
         preview.line("untouched", output::things(intact as u64, "shard"));
     }

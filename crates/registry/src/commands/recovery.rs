@@ -195,13 +195,20 @@ impl Registry {
         Ok(())
     }
 
+    /// Returns whether a rescue without the `lost` hosts would promote the standby.
+    #[must_use]
+    pub fn is_takeover(&self, lost: &[HostId]) -> bool {
+        self.active_hosts().all(|host| lost.contains(&host.id))
+            && self.standby_hosts().any(|host| !lost.contains(&host.id))
+    }
+
     fn rescue(&mut self, lost: &[HostId], survivors: &[SurvivingReplicas]) -> Result<(), RegistryRefusal> {
+        let is_takeover = self.is_takeover(lost);
         self.next_replica += SKIPPED;
         self.hosts
             .iter_mut()
             .filter(|host| lost.contains(&host.id))
             .for_each(|host| host.status = HostStatus::Removed);
-        let is_takeover = self.active_hosts().next().is_none() && self.standby_hosts().next().is_some();
         if self.active_hosts().next().is_none() {
             self.hosts
                 .iter_mut()
@@ -209,9 +216,14 @@ impl Registry {
                 .for_each(|host| host.status = HostStatus::Active);
         }
 
-        // If only hosts that were being removed have survived, their removal is called off.
+        // If only hosts that were being removed have survived, their removal is called off. One whose replica of the
+        // registry is already leaving cannot be a member again, unless the registry continues from that replica.
         if self.members().next().is_none() && self.has_version(ClusterVersion::THIRD) {
-            let leaving = Vec::from_iter(self.hosts_with_data().map(|host| host.id.clone()));
+            let of_registry = survivors.iter().find(|each| each.shard == ShardId(0));
+            let successor = of_registry.and_then(|each| each.replicas.first());
+            let replicas = self.shards[ShardId(0)].replicas.iter();
+            let staying = replicas.filter(|replica| replica.is_wanted() || Some(&replica.id) == successor);
+            let leaving = Vec::from_iter(staying.map(|replica| replica.host.clone()));
             let surviving =
                 self.hosts.iter_mut().filter(|host| leaving.contains(&host.id) && !lost.contains(&host.id));
             surviving.for_each(|host| host.status = HostStatus::Active);

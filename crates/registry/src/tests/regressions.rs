@@ -317,3 +317,25 @@ fn an_update_cannot_pin_a_voter_to_a_host_that_gets_no_vote() {
         }
     }
 }
+
+#[test]
+fn a_rescue_succeeds_at_every_stage_of_its_survivors_removal() {
+    for roles in [ReplicaRole::Voter, ReplicaRole::Learner, ReplicaRole::Leaving]
+        .map(|role| [role; 2])
+        .into_iter()
+        .chain([[ReplicaRole::Voter, ReplicaRole::Leaving], [ReplicaRole::Leaving, ReplicaRole::Voter]])
+    {
+        let mut registry = three_hosts(3);
+        for (n, role) in (0..).zip(roles) {
+            accept(&mut registry, &RegistryCommand::RemoveHost { host: host(n) });
+            registry.shards.update(ShardId(0), |shard| shard.set_role(&host(n), role));
+        }
+
+        let replicas =
+            Vec::from_iter((0..2).map(|n| registry.replica_on(ShardId(0), &host(n)).expect("has one").id));
+        let shards = vec![crate::SurvivingReplicas { shard: ShardId(0), replicas }];
+        let rescue = RecoveryCommand::Rescue { floor: 1, lost: vec![host(2)], shards };
+        assert_eq!(registry.apply(&RegistryCommand::Recovery(rescue)), Ok(true), "{roles:?}");
+        assert!(registry.members().any(|member| member.id == host(0)), "{roles:?}");
+    }
+}

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use futures_util::future::{join_all, try_join_all};
 use z4_host::{FencedHosts, ForcedMembership, Reachability, RescueAction, RetryBackoff, SurvivingReplica};
-use z4_registry::{RecoveryCommand, RegistryCommand};
-use z4_types::{CounterFloor, Failure, HostId, Index, Millis, ShardId, Term};
+use z4_registry::{RecoveryCommand, RegistryCommand, RegistryRefusal};
+use z4_types::{CounterFloor, Failure, HostId, Index, Millis, ShardId, Term, reason};
 
 use super::{LONG_POLL_TIMEOUT, RecoveryApi, refusal, too_slow};
 use crate::Service;
@@ -254,8 +254,7 @@ impl RecoveryApi<'_> {
         rescue.shards.iter().try_for_each(|shard| require_previewed(shard, options))?;
 
         let floor = self.next_floor();
-        let shards = rescue.shards.iter().filter_map(|shard| shard.fate.survivors(shard.shard)).collect();
-        self.record(RecoveryCommand::Rescue { floor, lost: lost.clone(), shards }).await?;
+        self.record(rescue_command(floor, lost, &rescue.shards)).await?;
         for some in rescue.shards[1..].chunks(64) {
             try_join_all(Vec::from_iter(some.iter().map(|shard| self.carry_out(shard, floor)))).await?;
         }
@@ -286,10 +285,10 @@ impl RecoveryApi<'_> {
 
         check(&mut shards, &options.empty)?;
         shards.iter().try_for_each(|shard| require_previewed(shard, options))?;
+        self.rehearse(&options.lost, &shards)?;
 
         let registry = self.0.handle().registry();
-        let is_takeover =
-            registry.main_hosts().all(|host| options.lost.contains(&host.id)) || self.is_taking_over();
+        let is_takeover = registry.is_takeover(&options.lost) || self.is_taking_over();
         let is_done = shards.iter().all(is_intact) && !registry.recovery.is_settling;
         Ok(RescuePlan {
             is_needed: !is_done || !testimony.sightings.is_empty(),
@@ -298,6 +297,16 @@ impl RecoveryApi<'_> {
             lost: testimony.sightings,
             shards,
         })
+    }
+
+    /// Tries the rescue on a copy of the registry, because a refusal would otherwise come after hosts were fenced.
+    fn rehearse(self, lost: &[HostId], shards: &[ShardRescuePlan]) -> Result<(), Failure> {
+        let mut registry = (*self.0.handle().registry()).clone();
+        match registry.apply(&RegistryCommand::Recovery(rescue_command(self.next_floor(), lost, shards))) {
+            Err(RegistryRefusal::Invalid(why)) => Err(refusal(why)),
+            // Other refusals depend on which hosts are up, and our registry can be wrong about that.
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether this host has belonged to the standby, and a rescue is unfinished.
@@ -378,10 +387,14 @@ impl RecoveryApi<'_> {
         .await;
         let mut copies = BTreeMap::<_, Vec<_>>::new();
         for (host, answer) in hosts.into_iter().zip(answers) {
-            let silent = |_| {
-                refusal(format!(
-                    "host {host} is not responding; start it, or add it to --lost if its data is permanently lost"
-                ))
+            let silent = |failure: Failure| {
+                refusal(if failure.reason == reason::HOST_REMOVED {
+                    format!("host {host} was removed from the cluster; stop it, and add it to --lost")
+                } else {
+                    format!(
+                        "host {host} is not responding; start it, or add it to --lost if its data is permanently lost"
+                    )
+                })
             };
             for copy in answer.map_err(silent)? {
                 copies.entry(copy.shard).or_default().push(copy);
@@ -418,6 +431,11 @@ impl RecoveryApi<'_> {
         }
         Ok(())
     }
+}
+
+fn rescue_command(floor: u64, lost: &[HostId], shards: &[ShardRescuePlan]) -> RecoveryCommand {
+    let shards = shards.iter().filter_map(|shard| shard.fate.survivors(shard.shard)).collect();
+    RecoveryCommand::Rescue { floor, lost: lost.to_vec(), shards }
 }
 
 /// Returns the time up to which all shards that go on are complete. Each continues from its longest log, so the best
