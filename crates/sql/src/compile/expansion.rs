@@ -83,7 +83,8 @@ fn is_column(word: &str) -> bool {
     numbers.is_some_and(|(table, column)| table.parse::<usize>().is_ok() && column.parse::<usize>().is_ok())
 }
 
-/// Replaces each string literal with a number. Quotes inside a literal are doubled, so the even-numbered pieces are outside literals.
+/// Replaces each string literal with a number. Quotes inside a literal are doubled, so the even-numbered pieces are
+/// outside literals.
 fn without_literals(sql: &str) -> String {
     Vec::from_iter(sql.split('\'').step_by(2)).join(" 0")
 }
