@@ -98,6 +98,7 @@ async fn p19_host_keep_waits_for_a_host_whose_removal_was_interrupted() {
 z4t host remove peer3 --yes --no-wait
 [[ $(z4t host list 2>&1) == *'peer3 is being removed'* ]]
 [[ $(z4t host keep peer1 peer2 --yes --dry-run 2>&1) == *'peer3; its replicas'* ]]
+[[ $(z4t host keep peer1 peer2 peer3 --yes 2>&1) == *'peer3 is being removed'* ]]
 "#;
     let mut cluster = Cluster::start(3).await;
     // Without the second host, the third cannot give up its votes.
@@ -105,4 +106,19 @@ z4t host remove peer3 --yes --no-wait
     let third_is_needed = async || cluster.client.create(QUEUE, once("")).await.ok();
     until("the others serve", third_is_needed).await;
     assert_eq!(cluster.bash(REPEATED, ""), Ok(()));
+}
+
+#[tokio::test]
+async fn p19_a_removed_host_that_still_runs_is_not_asked_about_the_members() {
+    const THROUGH_REMOVED: &str = r#"
+z4t host remove peer4 --yes
+Z4_TARGET=$1 z4t host can-stop peer2 --wait 30s
+z4t host remove peer3 --yes
+Z4_TARGET=$1
+preview=$(z4t host keep peer1 --yes --dry-run 2>&1)
+[[ $preview == *'peer2; its replicas'* && $preview != *'peer3; its replicas'* ]]
+"#;
+    let cluster = Cluster::start(4).await;
+    let targets = [3, 0].map(|at| cluster.servers[at].service.address()).join(",");
+    assert_eq!(cluster.bash(THROUGH_REMOVED, &targets), Ok(()));
 }
