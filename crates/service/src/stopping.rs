@@ -349,6 +349,10 @@ impl CallContext<'_> {
     /// hosts that have permission to stop count as stopped.
     pub async fn shards_needing(self, host: &HostId) -> Result<Vec<String>, Failure> {
         self.authorize(Verb::Monitor, Resource::Cluster)?;
+        // The members refuse a removed host, so they would all seem to be down.
+        if self.handle().is_removed() {
+            return Err(Error::Removed.into());
+        }
         self.handle()
             .registry()
             .host(host)

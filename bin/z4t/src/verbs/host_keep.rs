@@ -1,7 +1,9 @@
 //! `host keep HOST…`: drains or removes all other hosts. It is for tools that know only which hosts should remain, such
-//! as Helm.
+//! as Helm. They stop all other hosts when this succeeds, so it must never rely on an outdated list of hosts (P19).
 
 use std::collections::BTreeSet;
+
+use z4_client::{Member, ShardPlacement};
 
 use super::host_drain;
 use super::remove_peer::{self, LeaveReason};
@@ -12,12 +14,7 @@ use crate::session::Session;
 use crate::shards::settle_all;
 
 pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKeep) -> Result<(), Failure> {
-    let members = z4.client.cluster_info().await?.members;
-    if members.is_empty() {
-        return Err(Failure::NotServing(
-            "this host does not belong to a cluster yet; connect to another host".into(),
-        ));
-    }
+    let (members, shards) = current_layout(z4).await?;
     let names = BTreeSet::from_iter(members.iter().map(|member| &member.id));
     let mut others =
         Vec::from_iter(names.iter().rev().copied().filter(|name| !hosts.contains(name)).cloned());
@@ -49,9 +46,14 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
         )));
     }
 
-    // An earlier run may have been interrupted. Our caller stops all other hosts when we succeed.
-    let unfinished = remove_peer::leaving_hosts(names.iter().copied(), &z4.client.list_shards().await?);
-    others.extend(unfinished.iter().filter(|host| !hosts.contains(host)).cloned());
+    // An earlier run may have been interrupted.
+    let unfinished = remove_peer::leaving_hosts(names.iter().copied(), &shards);
+    if let Some(host) = unfinished.iter().find(|host| hosts.contains(host)) {
+        return Err(Failure::Conflict(format!(
+            "{host} is being removed, so it cannot be kept; wait with `z4t host remove {host}`, and add it again"
+        )));
+    }
+    others.extend(unfinished.iter().cloned());
 
     let mut preview = Preview::of(z4).await?;
     if others.is_empty() {
@@ -77,5 +79,34 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
             false => remove_peer::remove(z4, host, false).await?,
         }
     }
+    if !drain && let Some(host) = confirmed_hosts(z4).await?.iter().find(|host| !hosts.contains(host)) {
+        return Err(Failure::Conflict(format!(
+            "{host} has joined meanwhile; keep it running, and repeat this command"
+        )));
+    }
     Ok(settle_all(z4, None, Wait { no_wait: drained.is_empty() }).await?)
+}
+
+/// Returns the members and the shards. Any host answers these calls from its own copy of the registry, even one that
+/// was removed or is cut off. So we first make a call that only a current host can answer, and the client stays there.
+async fn current_layout(z4: &Session) -> Result<(Vec<Member>, Vec<ShardPlacement>), Failure> {
+    let confirmed = confirmed_hosts(z4).await?;
+    let shards = z4.client.list_shards().await?;
+    let info = z4.client.cluster_info().await?;
+
+    let is_listed =
+        |host: &String| shards.iter().flat_map(|shard| &shard.replicas).any(|each| each.host == *host);
+    if let Some(host) = confirmed.iter().find(|host| !is_listed(host)) {
+        return Err(Failure::NotServing(format!(
+            "host {} has not heard of {host} yet; repeat this command, or use -t to choose another host",
+            info.server_id
+        )));
+    }
+    Ok((info.members, shards))
+}
+
+/// Returns the hosts that have a replica of the registry, according to its leader.
+async fn confirmed_hosts(z4: &Session) -> Result<Vec<String>, Failure> {
+    let registry = z4.client.get_newest_shard("0").await?;
+    Ok(registry.replicas.into_iter().map(|replica| replica.host).collect())
 }

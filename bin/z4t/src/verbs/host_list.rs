@@ -71,7 +71,9 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     }
     table.print()?;
 
-    for host in super::remove_peer::leaving_hosts(info.members.iter().map(|member| &member.id), &shards) {
+    // A host whose removal has finished still lists its own replicas, but knows no leader.
+    let leaving = super::remove_peer::leaving_hosts(info.members.iter().map(|member| &member.id), &shards);
+    for host in leaving.iter().filter(|host| **host != info.server_id || !info.leader_address.is_empty()) {
         output::talk(format_args!("{host} is being removed, but still holds data; keep it running"));
     }
     Ok(())
