@@ -388,8 +388,8 @@ impl RecoveryApi<'_> {
         let mut copies = BTreeMap::<_, Vec<_>>::new();
         for (host, answer) in hosts.into_iter().zip(answers) {
             let silent = |failure: Failure| {
-                refusal(if failure.reason == reason::HOST_REMOVED {
-                    format!("host {host} was removed from the cluster; stop it, and add it to --lost")
+                refusal(if failure.reason == reason::NOT_JOINED {
+                    format!("host {host} no longer belongs to the cluster; stop it, and add it to --lost")
                 } else {
                     format!(
                         "host {host} is not responding; start it, or add it to --lost if its data is permanently lost"
