@@ -12,7 +12,8 @@ work=$target/coverage
 rm -rf "$work"
 mkdir -p "$work"
 # With %c, the counters are in a mapped file. Otherwise the servers that tests kill would count for nothing.
-printf '#!/bin/sh\nexec "$@" -Cinstrument-coverage -Cllvm-args=-runtime-counter-relocation\n' >"$work/rustc"
+# The wrapper needs bash, because dash drops variables such as CARGO_BIN_EXE_z4-sim.
+printf '#!/usr/bin/env bash\nexec "$@" -Cinstrument-coverage -Cllvm-args=-runtime-counter-relocation\n' >"$work/rustc"
 chmod +x "$work/rustc"
 export RUSTC_WORKSPACE_WRAPPER=$work/rustc LLVM_PROFILE_FILE=$work/%m%c.profraw CARGO_INCREMENTAL=0
 
