@@ -150,7 +150,9 @@ impl Scaler {
             let newcomers = members.keys().filter(|host| !self.members.contains_key(host));
             self.unlisted_newcomers.extend(newcomers.map(|host| (host.clone(), Instant::now())));
         }
-        self.unlisted_newcomers.retain(|host, at| !desired.contains(host) && at.elapsed() < LIST_DELAY_MAX);
+        self.unlisted_newcomers.retain(|host, at| {
+            members.contains_key(host) && !desired.contains(host) && at.elapsed() < LIST_DELAY_MAX
+        });
         self.members = members;
     }
 
@@ -273,6 +275,20 @@ mod tests {
 
     fn hosts(names: &str) -> BTreeSet<HostId> {
         names.chars().map(|name| HostId(name.into())).collect()
+    }
+
+    #[test]
+    fn a_newcomer_that_has_been_removed_no_longer_delays_a_scale_down() {
+        let registry = |names| {
+            let peers = hosts(names).into_iter().map(|host| (host.clone(), format!("{host}:1"))).collect();
+            Registry::form_many("z4", peers, &z4_registry::InitialLayout::of_tasks(1)).expect("forms")
+        };
+        let mut scaler = Scaler::default();
+        let newcomers = ["abc", "abcd", "abc"].map(|members| {
+            scaler.note_changes(&registry(members), &hosts("abc"));
+            scaler.unlisted_newcomers.len()
+        });
+        assert_eq!(newcomers, [0, 1, 0]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use z4_access::{Resource, Verb};
-use z4_host::{Error, ReplicaRole};
+use z4_host::{Error, HostStatus, ReplicaRole};
 use z4_registry::{RegistryRefusal, Replica};
 use z4_types::alerts::Condition;
 use z4_types::{Failure, HostId, PlantedBug, ShardId};
@@ -240,8 +240,8 @@ impl<'a> StopWait<'a> {
                 self.drain_expected_since = Instant::now();
             }
 
-            let is_draining =
-                self.service.handle().registry().host(&own).is_some_and(|host| !host.is_active());
+            let status = self.service.handle().registry().host(&own).map(|host| host.status);
+            let is_draining = matches!(status, Some(HostStatus::Draining | HostStatus::Removed));
             if is_draining && call.cluster().drain(own.clone(), false).await == Ok((0, true)) {
                 return Ok(StopClaim::new(self.service));
             }
