@@ -79,7 +79,10 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
             false => remove_peer::remove(z4, host, false).await?,
         }
     }
-    if !drain && let Some(host) = confirmed_hosts(z4).await?.iter().find(|host| !hosts.contains(host)) {
+
+    // Drained hosts and the standby stay members.
+    let is_expected = |host: &String| hosts.contains(host) || drain && names.contains(host);
+    if let Some(host) = confirmed_hosts(z4).await?.iter().find(|host| !is_expected(host)) {
         return Err(Failure::Conflict(format!(
             "{host} has joined meanwhile; keep it running, and repeat this command"
         )));
