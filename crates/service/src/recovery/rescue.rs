@@ -389,7 +389,10 @@ impl RecoveryApi<'_> {
         for (host, answer) in hosts.into_iter().zip(answers) {
             let silent = |failure: Failure| {
                 refusal(if failure.reason == reason::NOT_JOINED {
-                    format!("host {host} no longer belongs to the cluster; stop it, and add it to --lost")
+                    format!(
+                        "host {host} no longer belongs to the cluster, but it may have the newest data; restart it and \
+                         repeat this command, or give up its data: stop it, and add it to --lost"
+                    )
                 } else {
                     format!(
                         "host {host} is not responding; start it, or add it to --lost if its data is permanently lost"
