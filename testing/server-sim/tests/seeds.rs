@@ -18,9 +18,16 @@ fn random_steps_break_no_promise() {
 
 #[test]
 fn no_single_step_breaks_a_promise() {
-    for step in step_names() {
-        assert_eq!(run_seed(1, &[step], None).failure, None, "--seed 1 --steps {step}");
-    }
+    // This is the longest test by far, so it should not leave the second core idle.
+    std::thread::scope(|scope| {
+        for first in 0..2 {
+            scope.spawn(move || {
+                for step in step_names().skip(first).step_by(2) {
+                    assert_eq!(run_seed(1, &[step], None).failure, None, "--seed 1 --steps {step}");
+                }
+            });
+        }
+    });
 }
 
 /// With these seeds, the host stops just after the registry has recorded the new addresses, or just before.
