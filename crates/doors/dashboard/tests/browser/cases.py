@@ -25,6 +25,8 @@ class Case:
     typed: dict[str, str] = field(default_factory=dict)
     #: The task to tick on the first page.
     ticked: str | None = None
+    #: The text of the row that offers the action. Without it, the last offer on the page is used.
+    row: str | None = None
 
 
 def prepare(cluster: Cluster, action: str) -> Case:
@@ -78,7 +80,7 @@ def _queues(cluster: Cluster, action: str, queue: str) -> Case:
 
 
 def _alert(cluster: Cluster, action: str, queue: str) -> Case:
-    """The tests click the last button on the page. So this one's silence is the newest, and its alert the only one."""
+    """The tests click the last button on the page. This one's silence is the newest, but its alert may not be."""
     note = 'it\'s "known"'
 
     def silences() -> list[dict[str, Any]]:
@@ -95,15 +97,12 @@ def _alert(cluster: Cluster, action: str, queue: str) -> Case:
         [silence] = cluster.rows("silence", "create", "--queue", queue, "--for", "1h", "--note", "why")
         return Case("alerts", {"id": str(silence["id"])}, lambda: not silences())
 
-    for alert in cluster.rows("alert", "list"):
-        if alert["scope"] == "queue" and not alert["silence_id"]:
-            cluster.z4t("silence", "create", "--queue", alert["subject"], "--for", "1h", "--note", "of another test")
     if action == "acknowledge":
         cluster.dead(queue, "no", 1)
-        return Case("alerts", {"queue": queue, "note": note}, has_note, {"note": note})
+        return Case("alerts", {"queue": queue, "note": note}, has_note, {"note": note}, row=queue)
     cluster.client.create_queue(queue)
     cluster.client.pause_queue(queue)
-    return Case("alerts", {"queue": queue, "duration": "1h", "note": note}, has_note, {"note": note})
+    return Case("alerts", {"queue": queue, "duration": "1h", "note": note}, has_note, {"note": note}, row=queue)
 
 
 def _ticked(cluster: Cluster, action: str, queue: str) -> Case:
