@@ -80,7 +80,7 @@ def _queues(cluster: Cluster, action: str, queue: str) -> Case:
 
 
 def _alert(cluster: Cluster, action: str, queue: str) -> Case:
-    """The tests click the last button on the page. This one's silence is the newest, but its alert may not be."""
+    """Other tests' alerts can appear at any time, so a case that acts on an alert names its row."""
     note = 'it\'s "known"'
 
     def silences() -> list[dict[str, Any]]:

@@ -28,7 +28,7 @@ def fill_in(page: Page, cluster: Cluster, action: str, case: Case) -> None:
     page.goto(cluster.url + case.start)
     if case.ticked:
         page.get_by_label(f"Tick {case.ticked}").check()
-    place = page.locator("tr, .entry").filter(has_text=case.row) if case.row else page
+    place = page.locator("tr").filter(has_text=case.row) if case.row else page
     offer(place, action).last.click()
     expect(command(page)).to_be_visible()
     page.wait_for_load_state()
