@@ -50,11 +50,13 @@ const DOWN: Duration = Duration::from_secs(2);
 const ANSWERS_ARRIVE: Duration = Duration::from_millis(50);
 /// Exit code after SIGINT or SIGTERM, as in shells.
 const INTERRUPTED: u8 = 130;
+/// Whether this is a debug build, or the build of `cargo demo`, which is the only one that aborts on a panic.
+const IS_UNOPTIMIZED: bool = cfg!(any(debug_assertions, panic = "abort"));
 
 /// Options of `z4 demo`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  z4 demo                       three hosts, 100,000 tasks, about 15 seconds
+  z4 demo                       three hosts, 100,000 tasks, 15 to 50 seconds
   z4 demo --stay                three hosts with a simulated web shop, to explore in the dashboard
   z4 demo --hosts 1             one host, which is killed and restarted
   z4 demo --tasks 1000000       ten times as many
@@ -253,6 +255,9 @@ fn print_summary(report: &CrashReport, gaps: &mut [Duration], color: bool) {
             at(99),
             at(100)
         ),
+    }
+    if IS_UNOPTIMIZED {
+        say!("  build         unoptimized; for realistic figures, run `cargo run --release -p z4 -- demo`");
     }
     let (code, verdict) =
         if report.is_clean() { ("1;32", "  nothing lost".to_owned()) } else { ("1;31", report.to_string()) };

@@ -26,6 +26,8 @@ const CATCH_UP_MS: u64 = 1_000;
 const LAST_ANSWERS_MS: u64 = 50;
 /// The consumers are behind if more due tasks than this are waiting for them, or are still being pushed.
 const BACKLOG_MAX: usize = 500;
+/// A delayed task is late if it has not been delivered this many milliseconds after its due time.
+const LATENESS_MS_MAX: u64 = 20;
 
 /// How many tasks were pushed, delivered and acked so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -128,6 +130,13 @@ impl Ledger {
     pub(super) fn is_behind(&self, now: Millis) -> bool {
         let is_down = self.outage.is_some_and(|(from, _)| self.last_push.0 <= from.0 + LAST_ANSWERS_MS);
         !is_down && self.undelivered.range(..=(now, u64::MAX)).nth(BACKLOG_MAX).is_some()
+    }
+
+    /// Returns whether a delayed task is late. That shows an overload long before the consumers are behind.
+    pub(super) fn is_late(&self, now: Millis) -> bool {
+        // Tasks without a delay have the due time zero.
+        let earliest_delayed = self.undelivered.range((Millis(1), 0)..).next();
+        earliest_delayed.is_some_and(|(due, _)| due.0 + LATENESS_MS_MAX < now.0)
     }
 
     /// Lets no more tasks be pushed.

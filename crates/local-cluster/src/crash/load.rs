@@ -36,11 +36,13 @@ const MAX_ATTEMPTS: u32 = 1_000;
 /// The pause after a stream has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The factors by which a paced producer changes its rate after a batch, if it had to wait for the consumers or not.
+/// The factors by which a paced producer changes its rate after a batch, if deliveries are late or on time.
+/// They balance when deliveries are late after one batch in thirteen.
 const SLOW_DOWN: f64 = 0.7;
 const SPEED_UP: f64 = 1.03;
-/// A paced producer slows down at most by this factor, apart from its waits.
-const SLOWDOWN_MAX: f64 = 16.0;
+/// Late deliveries don't slow the producers down below this many tasks per second in total, because a slow disk makes
+/// deliveries late at any rate. Producers still wait for a backlog.
+const PACED_RATE_MIN: f64 = 2_500.0;
 
 /// What the producers and consumers do.
 #[derive(Debug, Clone)]
@@ -51,7 +53,7 @@ pub struct LoadConfig {
     pub tasks: u64,
     /// How many tasks to push per second. Producers that were held up catch up afterwards.
     pub rate: f64,
-    /// Whether producers slow down when the consumers fall behind. They then never catch up.
+    /// Whether producers slow down when deliveries are late or the consumers fall behind. They then never catch up.
     pub is_paced: bool,
     /// The largest number of tasks in a push.
     pub batch_max: u64,
@@ -138,6 +140,7 @@ async fn produce(shared: Arc<Shared>, producer: Producer, rate: f64, mut rng: Se
     let mut pushes = JoinSet::new();
     let mut next_push = Instant::now();
     let mut present_rate = rate;
+    let rate_min = rate * (PACED_RATE_MIN / shared.load.rate).min(1.0);
     while !shared.ledger().is_closed() {
         let (numbers, tasks) = new_batch(&shared, &mut rng);
         next_push += Duration::from_secs_f64(numbers.len() as f64 / present_rate);
@@ -160,8 +163,9 @@ async fn produce(shared: Arc<Shared>, producer: Producer, rate: f64, mut rng: Se
         }
 
         if shared.load.is_paced {
-            let factor = if wait_for_consumers(&shared).await { SLOW_DOWN } else { SPEED_UP };
-            present_rate = (present_rate * factor).clamp(rate / SLOWDOWN_MAX, rate);
+            let is_overloaded = wait_for_consumers(&shared).await || shared.ledger().is_late(shared.now());
+            let factor = if is_overloaded { SLOW_DOWN } else { SPEED_UP };
+            present_rate = (present_rate * factor).clamp(rate_min, rate);
             next_push = Instant::now();
         }
     }

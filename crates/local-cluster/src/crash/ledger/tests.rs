@@ -41,6 +41,17 @@ fn a_task_pushed_delivered_and_acked_breaks_no_promise() {
 }
 
 #[test]
+fn only_an_overdue_delayed_task_is_late() {
+    assert!(!play("push 7").is_late(Millis(100 + LATENESS_MS_MAX)));
+    assert!(play("push 7").is_late(Millis(101 + LATENESS_MS_MAX)));
+    assert!(!play("push 7; deliver 7 1").is_late(Millis(1_000)));
+
+    let mut ledger = Ledger::new(1, Millis(0));
+    ledger.add(Millis(0)).expect("there is room");
+    assert!(!ledger.is_late(Millis(1_000)), "the task has no delay");
+}
+
+#[test]
 fn a_run_that_acked_everything_is_complete() {
     let ledger = play("push 7; at 103; deliver 7 1; ack 1");
     assert_eq!(ledger.counts(), TaskCounts { total: 1, pushed: 1, delivered: 1, acked: 1 });
