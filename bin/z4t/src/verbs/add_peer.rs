@@ -26,7 +26,17 @@ pub(super) async fn run(z4: &Session, add: HostAdd) -> Result<(), Failure> {
             &json!({ "id": host, "address": address, "added": true, "settled": !wait.no_wait }),
         );
     }
-    output::line(if wait.no_wait { "peer is being added" } else { "peer added" })
+    output::line(match wait.no_wait {
+        true => "peer is being added",
+        false if is_standby(z4, &host).await => "peer is on standby, and has no vote until you promote it",
+        false => "peer added",
+    })
+}
+
+/// Returns whether `host` is known to be on standby. The host has been added, so a failed lookup is not an error.
+async fn is_standby(z4: &Session, host: &str) -> bool {
+    let info = z4.client.cluster_info().await;
+    info.is_ok_and(|info| info.members.iter().any(|member| member.id == host && member.standby))
 }
 
 /// Rewords an error of etcd's API, through which learners are added.

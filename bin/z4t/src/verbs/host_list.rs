@@ -56,6 +56,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         };
         let registry = if host.leader { "leader" } else { role(host.role()) };
         let (service, peer) = (host.service_address.as_str(), host.address.as_str());
+        // Every host can run task shards, so it reports only its other kinds.
+        let kinds = Vec::from_iter(["tasks"].into_iter().chain(host.kinds.iter().map(String::as_str)));
         table.row([
             host.id.as_str().into(),
             service.into(),
@@ -66,7 +68,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             registry.into(),
             status,
             tags(&host.tags).into(),
-            host.kinds.join(",").into(),
+            kinds.join(",").into(),
         ]);
     }
     table.print()?;

@@ -46,7 +46,7 @@ struct Screen {
 
 pub(super) async fn run(z4: &Session, top: QueueTop) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
-    let redraws = !z4.is_json() && stdout().is_terminal();
+    let redraws = !z4.is_json() && stdout().is_terminal() && top.count != Some(1);
     let mut next = Instant::now();
     let mut left = top.count;
     // How long to look for a host that is away. None before it has answered once: a wrong address fails at once.

@@ -161,7 +161,8 @@ fn screen(printed: &[u8]) -> String {
     for part in parts {
         let end = part.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(part.len());
         match part[..part.len().min(end + 1)].as_ref() {
-            "2J" => shown.clear(),
+            // An example must say so if it erases the reader's earlier commands.
+            "2J" => shown = "(the screen is cleared)\n".to_owned(),
             "2K" => shown.truncate(shown.rfind('\n').map_or(0, |at| at + 1)),
             _ => {}
         }
@@ -209,6 +210,9 @@ mod tests {
     #[test]
     fn a_screen_shows_what_was_not_cleared() {
         assert_eq!(screen(b"a\nb 10%\r\x1b[2Kb 20%\r\x1b[2Kdone\n"), "a\ndone\n");
-        assert_eq!(screen(b"old\n\x1b[H\x1b[2Jnew \x1b[31mred\x1b[0m\n"), "new red\n");
+        assert_eq!(
+            screen(b"old\n\x1b[H\x1b[2Jnew \x1b[31mred\x1b[0m\n"),
+            "(the screen is cleared)\nnew red\n"
+        );
     }
 }

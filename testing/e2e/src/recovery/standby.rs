@@ -34,6 +34,12 @@ pub(crate) async fn standby(programs: &Path, long: bool) -> Result<()> {
     say!("{}", cluster.says("status", "standby: 3 hosts, at most").await?);
     cluster.refuses(TAKEOVER, "is running").await?;
 
+    // Operators rely on the vote of a host that was "added".
+    let members = cluster.servers[0].admin().cluster_info().await?.members;
+    let host = members.iter().find(|host| host.standby).context("no host is on standby")?;
+    let added = cluster.z4t(&format!("host add {} {}", host.id, host.address)).await?;
+    ensure!(added.contains("has no vote"), "{added}");
+
     // The standby has no votes to give up, so it need not be listed.
     cluster.z4t("host keep peer1 peer2 peer3 --drain --yes").await?;
     cluster.refuses("host keep peer4 --yes", "no host was removed").await?;
