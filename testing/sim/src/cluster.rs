@@ -488,7 +488,7 @@ impl ClusterSimulation {
         let records = shell.take_synced();
         // The replica may have been removed right after it had written and confirmed these records.
         let replica_of = |shard| shell.records.get(&shard).map(|record| record.replica.max(record.removed));
-        self.consensus.synced(&records, replica_of)
+        self.consensus.synced(&records, &shell.uninstalled_snapshots(), replica_of)
     }
 
     /// Checks the replicas of a running host, and what its disk says about them.

@@ -404,6 +404,16 @@ impl SimulatedHost {
         Ok(replaced)
     }
 
+    /// Returns the shard and the index of each snapshot whose rows are waiting to be installed.
+    #[must_use]
+    pub fn uninstalled_snapshots(&self) -> Vec<(ShardId, Index)> {
+        let uninstalled = |work: &SnapshotJob| match work {
+            SnapshotJob::Install(staged) => Some((staged.shard(), staged.meta().applied)),
+            _ => None,
+        };
+        self.works.iter().filter_map(uninstalled).collect()
+    }
+
     /// Returns how much work is waiting for the snapshot thread.
     #[must_use]
     pub fn snapshot_works(&self) -> usize {

@@ -92,6 +92,7 @@ impl ConsensusChecker {
     pub fn synced(
         &mut self,
         records: &[ShardRecord],
+        uninstalled_snapshots: &[(ShardId, Index)],
         replica_of: impl Fn(ShardId) -> Option<u64>,
     ) -> CheckResult {
         for record in records {
@@ -107,6 +108,13 @@ impl ConsensusChecker {
                     record.hard_state.is_some_and(|state| state.commit >= snapshot),
                     "C5",
                     "shard {}, replica {id}: the snapshot at entry {snapshot} is on disk without its hard state",
+                    record.shard
+                );
+                // This breaks nothing until the host crashes at just this moment, which random faults rarely achieve.
+                ensure!(
+                    !uninstalled_snapshots.contains(&(record.shard, snapshot)),
+                    "C5",
+                    "shard {}, replica {id}: the snapshot at entry {snapshot} is in the log before its rows are on disk",
                     record.shard
                 );
             }
