@@ -447,6 +447,10 @@ impl WorkerSession {
                 if let Ok(SettleResponses { refused_follow_ups: Some(why), .. }) = &answers {
                     self.warn_of_refused_ack(why);
                 }
+                if answers.as_ref().is_ok_and(|answers| answers.is_disk_full) {
+                    let text = "cannot store a result or follow-ups, and will try again: the disk is full";
+                    self.warn(reason::DISK_FULL, text.to_owned());
+                }
                 let answers = answers.map_err(|failure| self.setback("cannot store outcomes", &failure));
                 self.dispatcher.answered(key, answers.map(|answers| answers.each), now);
             }

@@ -2,8 +2,9 @@
 //!
 //! Acks empty a full disk, so they are accepted as long as possible. But the result of an ack, or the reason of a
 //! failure, is stored with its task, and a million of them take a gigabyte. So when half of the reserve is used, acks
-//! with a result are refused, and consumers can ack without one. Reasons and progress texts are cut, and stack traces
-//! and logs are dropped. This does not affect other acks.
+//! with a result or with follow-ups are refused. A worker's host repeats them until there is room, and other consumers
+//! can ack without a result. Reasons and progress texts are cut, and stack traces and logs are dropped. This does not
+//! affect other acks.
 //!
 //! # Caveats
 //! - If a reason was cut, it does not match the queue's list of non-retryable reasons any more. Give those short

@@ -369,14 +369,16 @@ impl<T, O: Clone> Handler<T, O> {
                 return;
             }
         };
-        let (batch, took) = subscription.answered(now);
-        if was_suspended && subscription.takes_credit() {
+        let (batch, took) = subscription.answered(answers, now);
+        if subscription.is_suspended() {
+            self.pool.disconnected(id);
+        } else if was_suspended && subscription.takes_credit() {
             // It has just been opened, so no step has drained it.
             self.pool.connected_in(id, subscription.group);
         }
         self.pool.round_trip(id, took);
 
-        for (pending, answer) in batch.into_iter().zip(answers) {
+        for (pending, answer) in batch {
             let lease = pending.lease;
             match (&pending.verdict, answer) {
                 (LeaseVerdict::Outcome(_) | LeaseVerdict::GiveBack, _) => {
@@ -581,6 +583,7 @@ fn report_fate<T, O>(
         SettleResponse::Accepted | SettleResponse::AckRefused => true,
         SettleResponse::NotFound => pending.is_in_doubt,
         SettleResponse::LeaseLost => pending.is_in_doubt && ending != RunOutcome::Done,
+        SettleResponse::TryAgain => unreachable!("such a verdict stays in the outbox"),
     };
     instructions.push(if has_counted {
         WorkerInstruction::Confirmed(run)

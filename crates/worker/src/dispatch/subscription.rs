@@ -13,7 +13,8 @@ use z4_types::limits::{LEASE_MS_DEFAULT, SETTLE_BATCH_MAX};
 use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
 use super::types::{
-    ArrivedTask, LeaderRequest, LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SubscriptionKey,
+    ArrivedTask, LeaderRequest, LeaseVerdict, RetryCause, RunId, RunOutcome, RunResumeInfo, SettleResponse,
+    SubscriptionKey,
 };
 use crate::{BEGUN_AFTER, CreditGroup, IsolationMode, LeaseKey, SubscriptionPriority};
 
@@ -22,6 +23,8 @@ const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The shortest pause before a request is repeated. It can be short, because a request waits for a leader by itself.
 const RETRY_PAUSE: DurationMs = DurationMs(50);
+/// The pause before we repeat verdicts that the leader could not store, usually because its disk is full.
+const TRY_AGAIN_PAUSE: DurationMs = DurationMs(1_000);
 /// Leases are looked through at most so often, however many there are.
 const SWEEP_PAUSE: DurationMs = DurationMs(20);
 /// A subscription that matters may be without a leader for this long. An election takes less.
@@ -434,13 +437,26 @@ impl<O: Clone> Subscription<O> {
         Some(LeaderRequest::Settle(batch))
     }
 
-    /// Notes that the batch was answered. Returns it, and how long that has taken.
-    pub(super) fn answered(&mut self, now: Millis) -> (Vec<PendingVerdict<O>>, DurationMs) {
+    /// Notes that the batch was answered. Returns its verdicts with their answers, and how long that has taken.
+    /// Verdicts that have to be tried again stay in the outbox instead.
+    pub(super) fn answered(
+        &mut self,
+        answers: Vec<SettleResponse>,
+        now: Millis,
+    ) -> (Vec<(PendingVerdict<O>, SettleResponse)>, DurationMs) {
         self.unanswered_since = None;
-        self.is_refused = false;
         let count = std::mem::take(&mut self.in_flight);
-        let batch: Vec<_> = self.outbox.drain(..count).collect();
-        self.late_acks -= batch.iter().filter(|pending| pending.is_late_ack).count();
+        let mut batch: Vec<_> = self.outbox.drain(..count).zip(answers).collect();
+
+        let refused = Vec::from_iter(batch.extract_if(.., |(_, answer)| *answer == SettleResponse::TryAgain));
+        self.is_refused = !refused.is_empty();
+        if self.is_refused {
+            self.send_at = now + TRY_AGAIN_PAUSE;
+        }
+        for (pending, _) in refused.into_iter().rev() {
+            self.outbox.push_front(pending);
+        }
+        self.late_acks -= batch.iter().filter(|(pending, _)| pending.is_late_ack).count();
 
         // The buffer is charged to a pool, so it must not keep the size of a burst.
         let needed = count + self.outbox.len();

@@ -163,6 +163,21 @@ fn a_queue_whose_outcomes_are_refused_gets_no_credit_until_they_are_answered() {
 }
 
 #[test]
+fn p4_only_the_outcome_that_found_no_room_is_repeated() {
+    let mut host = Host::open(RULES);
+    host.deliver([task(10), task(20)]).finish(1, RunOutcome::Done).finish(2, RunOutcome::Done);
+    assert_eq!(host.answer(Ok(SettleResponse::TryAgain)).told, []);
+    assert_matches!(&host.at(1_000).asked[..], [LeaderRequest::Settle(both)] if both.len() == 2);
+
+    host.dispatcher.answered(KEY, Ok(vec![SettleResponse::TryAgain, SettleResponse::Accepted]), host.now);
+    assert_eq!(host.step().told, [Confirmed(RunId(2))]);
+    assert_eq!(host.asked, [], "it takes no tasks whose outcomes it cannot store");
+
+    assert_matches!(&host.at(2_000).asked[..], [LeaderRequest::Settle(one)] if one.len() == 1);
+    assert_eq!(host.answer(Ok(SettleResponse::Accepted)).told, [Confirmed(RunId(1))]);
+}
+
+#[test]
 fn a_search_without_a_leader_sends_the_worker_on_sooner_if_no_queue_works() {
     let mut host = Host::open(RULES);
     let pattern = QueueName::new("mail/*").expect("a valid name");
@@ -425,7 +440,10 @@ proptest! {
                 }
                 10 if !host.dispatcher.is_settled() => {
                     is_refused = true;
-                    host.answer(Err(RetryCause::Refused(DurationMs(100))));
+                    // A leader can refuse individual verdicts only if it has received some.
+                    let has_sent = host.asked.iter().any(|request| matches!(request, LeaderRequest::Settle(_)));
+                    let each = (has_sent && choice > 0).then_some(SettleResponse::TryAgain);
+                    host.answer(each.ok_or(RetryCause::Refused(DurationMs(100))));
                 }
                 _ => host.dispatcher.begun(RunId(run)),
             }

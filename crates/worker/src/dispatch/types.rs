@@ -125,6 +125,9 @@ pub enum SettleResponse {
     LeaseLost,
     /// The task has ended.
     NotFound,
+    /// It has had no effect, but the lease is still valid. The leader renews the leases of a connected worker, so the
+    /// task would stay leased forever if the verdict were dropped.
+    TryAgain,
 }
 
 /// Why a request has failed, so that it is made again.

@@ -109,6 +109,7 @@ fn when_the_reserve_is_used_up_results_are_refused_but_plain_acks_are_not() {
     let outcome = rig.manage(&Command::Settle(settlements)).expect("is done");
     let CommandOutcome::Settled(answers) = outcome else { panic!("{outcome:?}") };
     assert_eq!(answers[0], Err(CommandRefusal::NoRoomForResult(tasks[0].pick.id)));
+    assert_eq!(crate::answer_of(&answers[0]), z4_worker::dispatch::SettleResponse::TryAgain);
     assert_eq!(answers[1], Ok(SettleResult::Acked));
     assert_matches!(answers[2], Ok(SettleResult::Retried(_)));
     let failed =
