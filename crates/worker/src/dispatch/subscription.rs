@@ -453,9 +453,8 @@ impl<O: Clone> Subscription<O> {
         if self.is_refused {
             self.send_at = now + TRY_AGAIN_PAUSE;
         }
-        for (pending, _) in refused.into_iter().rev() {
-            self.outbox.push_front(pending);
-        }
+        // At the front, they could fill every batch. Each is the last verdict of its lease, so others may overtake it.
+        self.outbox.extend(refused.into_iter().map(|(pending, _)| pending));
         self.late_acks -= batch.iter().filter(|(pending, _)| pending.is_late_ack).count();
 
         // The buffer is charged to a pool, so it must not keep the size of a burst.
