@@ -50,7 +50,7 @@ const DOWN: Duration = Duration::from_secs(2);
 const ANSWERS_ARRIVE: Duration = Duration::from_millis(50);
 /// Exit code after SIGINT or SIGTERM, as in shells.
 const INTERRUPTED: u8 = 130;
-/// Whether this is a debug build, or the build of `cargo demo`, which is the only one that aborts on a panic.
+/// Whether this is a debug or `cargo demo` build. Only the demo profile sets `panic = "abort"`.
 const IS_UNOPTIMIZED: bool = cfg!(any(debug_assertions, panic = "abort"));
 
 /// Options of `z4 demo`.

@@ -33,7 +33,7 @@ pub(super) async fn run(z4: &Session, add: HostAdd) -> Result<(), Failure> {
     })
 }
 
-/// Returns whether `host` is known to be on standby. The host has been added, so a failed lookup is not an error.
+/// Returns whether `host` is on standby. The add has already succeeded, so a failed lookup just returns false.
 async fn is_standby(z4: &Session, host: &str) -> bool {
     let info = z4.client.cluster_info().await;
     info.is_ok_and(|info| info.members.iter().any(|member| member.id == host && member.standby))

@@ -26,7 +26,7 @@ const CATCH_UP_MS: u64 = 1_000;
 const LAST_ANSWERS_MS: u64 = 50;
 /// The consumers are behind if more due tasks than this are waiting for them, or are still being pushed.
 const BACKLOG_MAX: usize = 500;
-/// A delayed task is late if it has not been delivered this many milliseconds after its due time.
+/// A delayed task counts as late once it is overdue by more than this many milliseconds.
 const LATENESS_MS_MAX: u64 = 20;
 
 /// How many tasks were pushed, delivered and acked so far.
@@ -132,7 +132,7 @@ impl Ledger {
         !is_down && self.undelivered.range(..=(now, u64::MAX)).nth(BACKLOG_MAX).is_some()
     }
 
-    /// Returns whether a delayed task is late. That shows an overload long before the consumers are behind.
+    /// Returns whether any delayed task is late. This detects an overload sooner than `is_behind` does.
     pub(super) fn is_late(&self, now: Millis) -> bool {
         // Tasks without a delay have the due time zero.
         let earliest_delayed = self.undelivered.range((Millis(1), 0)..).next();

@@ -36,12 +36,12 @@ const MAX_ATTEMPTS: u32 = 1_000;
 /// The pause after a stream has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The factors by which a paced producer changes its rate after a batch, if deliveries are late or on time.
-/// They balance when deliveries are late after one batch in thirteen.
+/// After each batch, a paced producer multiplies its rate by `SLOW_DOWN` if deliveries are late, or else by `SPEED_UP`.
+/// One slowdown cancels out about twelve speedups.
 const SLOW_DOWN: f64 = 0.7;
 const SPEED_UP: f64 = 1.03;
-/// Late deliveries don't slow the producers down below this many tasks per second in total, because a slow disk makes
-/// deliveries late at any rate. Producers still wait for a backlog.
+/// The lowest total rate of paced producers, in tasks per second. On a slow disk, deliveries are late however little we
+/// push, so the rate needs a floor. Producers still pause while the consumers have a backlog.
 const PACED_RATE_MIN: f64 = 2_500.0;
 
 /// What the producers and consumers do.
@@ -53,7 +53,7 @@ pub struct LoadConfig {
     pub tasks: u64,
     /// How many tasks to push per second. Producers that were held up catch up afterwards.
     pub rate: f64,
-    /// Whether producers slow down when deliveries are late or the consumers fall behind. They then never catch up.
+    /// Whether producers slow down when deliveries are late or consumers fall behind. They don't make up for it later.
     pub is_paced: bool,
     /// The largest number of tasks in a push.
     pub batch_max: u64,

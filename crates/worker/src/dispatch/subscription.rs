@@ -23,7 +23,7 @@ const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The shortest pause before a request is repeated. It can be short, because a request waits for a leader by itself.
 const RETRY_PAUSE: DurationMs = DurationMs(50);
-/// The pause before we repeat verdicts that the leader could not store, usually because its disk is full.
+/// How long to wait before retrying verdicts that the leader could not store, usually because a disk is full.
 const TRY_AGAIN_PAUSE: DurationMs = DurationMs(1_000);
 /// Leases are looked through at most so often, however many there are.
 const SWEEP_PAUSE: DurationMs = DurationMs(20);
@@ -437,8 +437,8 @@ impl<O: Clone> Subscription<O> {
         Some(LeaderRequest::Settle(batch))
     }
 
-    /// Notes that the batch was answered. Returns its verdicts with their answers, and how long that has taken.
-    /// Verdicts that have to be tried again stay in the outbox instead.
+    /// Handles the leader's answers to a batch. Returns each verdict with its answer, and the round-trip time.
+    /// Verdicts that need a retry go back into the outbox, and are not returned.
     pub(super) fn answered(
         &mut self,
         answers: Vec<SettleResponse>,

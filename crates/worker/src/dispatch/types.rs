@@ -125,8 +125,8 @@ pub enum SettleResponse {
     LeaseLost,
     /// The task has ended.
     NotFound,
-    /// It has had no effect, but the lease is still valid. The leader renews the leases of a connected worker, so the
-    /// task would stay leased forever if the verdict were dropped.
+    /// The verdict was not stored, but the lease is still valid, so it must be retried. Otherwise the task would stay
+    /// leased forever, because the leader keeps renewing a connected worker's leases.
     TryAgain,
 }
 
