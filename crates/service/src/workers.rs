@@ -30,7 +30,7 @@ use z4_types::{ClusterVersion, ErrorKind, Failure, Millis, QueueName, reason};
 use z4_worker::StopReason;
 use z4_worker::dispatch::{
     DispatchEffects, Dispatcher, FinishedRun, HandlerId, HandlerOptions, RetryCause, RunId, RunOutcome,
-    RunResumeInfo, SubscriptionKey, WORKER_QUEUES_MAX, WorkerInstruction,
+    RunResumeInfo, SettleResponse, SubscriptionKey, WORKER_QUEUES_MAX, WorkerInstruction,
 };
 
 use crate::consumers::ConsumerEvent;
@@ -447,7 +447,7 @@ impl WorkerSession {
                 if let Ok(SettleResponses { refused_follow_ups: Some(why), .. }) = &answers {
                     self.warn_of_refused_ack(why);
                 }
-                if answers.as_ref().is_ok_and(|answers| answers.is_disk_full) {
+                if answers.as_ref().is_ok_and(|answers| answers.each.contains(&SettleResponse::TryAgain)) {
                     let text = "cannot store a result or follow-ups, and will try again: the disk is full";
                     self.warn(reason::DISK_FULL, text.to_owned());
                 }

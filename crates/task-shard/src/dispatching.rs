@@ -72,9 +72,7 @@ pub fn answer_of(settled: &Result<SettleResult, CommandRefusal>) -> SettleRespon
         Ok(_) => SettleResponse::Accepted,
         Err(CommandRefusal::FollowUpsRefused(_)) => SettleResponse::AckRefused,
         Err(CommandRefusal::NotFound(_)) => SettleResponse::NotFound,
-        Err(
-            CommandRefusal::NoRoomForResult(_) | CommandRefusal::BucketMoved(_) | CommandRefusal::OverBudget,
-        ) => SettleResponse::TryAgain,
+        Err(CommandRefusal::NoRoomForResult(_)) => SettleResponse::TryAgain,
         // After a quarantine's refusal the lease is still valid too, but the leader releases it.
         Err(_) => SettleResponse::LeaseLost,
     }

@@ -63,8 +63,6 @@ pub(super) struct SettleResponses {
     pub(super) each: Vec<SettleResponse>,
     /// Why an ack does not count. The handler has returned by then, so only the worker's log can say it.
     pub(super) refused_follow_ups: Option<String>,
-    /// Whether an ack has to wait for disk space.
-    pub(super) is_disk_full: bool,
 }
 
 impl SettleResponses {
@@ -73,12 +71,7 @@ impl SettleResponses {
             Err(CommandRefusal::FollowUpsRefused(why)) => Some(why.clone()),
             _ => None,
         });
-        let is_disk_full = settled.iter().any(|one| matches!(one, Err(CommandRefusal::NoRoomForResult(_))));
-        Self {
-            each: settled.iter().map(z4_task_shard::answer_of).collect(),
-            refused_follow_ups,
-            is_disk_full,
-        }
+        Self { each: settled.iter().map(z4_task_shard::answer_of).collect(), refused_follow_ups }
     }
 }
 
@@ -372,7 +365,6 @@ impl Subscriptions {
                 Err(failure) if failure.kind == ErrorKind::Denied => Ok(SettleResponses {
                     each: vec![SettleResponse::LeaseLost; count],
                     refused_follow_ups: None,
-                    is_disk_full: false,
                 }),
                 Err(failure) => Err(failure),
             };

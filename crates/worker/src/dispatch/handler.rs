@@ -583,7 +583,7 @@ fn report_fate<T, O>(
         SettleResponse::Accepted | SettleResponse::AckRefused => true,
         SettleResponse::NotFound => pending.is_in_doubt,
         SettleResponse::LeaseLost => pending.is_in_doubt && ending != RunOutcome::Done,
-        SettleResponse::TryAgain => unreachable!("such a verdict stays in the outbox"),
+        SettleResponse::TryAgain => unreachable!("such a verdict is parked"),
     };
     instructions.push(if has_counted {
         WorkerInstruction::Confirmed(run)

@@ -23,7 +23,7 @@ const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The shortest pause before a request is repeated. It can be short, because a request waits for a leader by itself.
 const RETRY_PAUSE: DurationMs = DurationMs(50);
-/// How long to wait before retrying verdicts that the leader could not store, usually because a disk is full.
+/// How long to wait before retrying verdicts that the leader could not store because a disk is full.
 const TRY_AGAIN_PAUSE: DurationMs = DurationMs(1_000);
 /// Leases are looked through at most so often, however many there are.
 const SWEEP_PAUSE: DurationMs = DurationMs(20);
@@ -122,6 +122,11 @@ pub(super) struct Subscription<O> {
     send_at: Millis,
     /// Whether they were refused, and not answered since. The outcomes of further tasks would only wait behind them.
     is_refused: bool,
+
+    /// The verdicts that the leader had no room for. They wait outside the outbox until `unpark_at`, so that they delay
+    /// no others. That order is safe, because each is the last verdict of its lease.
+    parked: Vec<PendingVerdict<O>>,
+    unpark_at: Millis,
 }
 
 impl<O> PendingVerdict<O> {
@@ -159,6 +164,8 @@ impl<O: Clone> Subscription<O> {
             unanswered_since: None,
             send_at: now,
             is_refused: false,
+            parked: Vec::new(),
+            unpark_at: Millis::NEVER,
         }
     }
 
@@ -198,7 +205,7 @@ impl<O: Clone> Subscription<O> {
         };
         if must_open {
             self.link = Link::Opening;
-            let unanswered = self.outbox.iter().map(|pending| pending.lease.token);
+            let unanswered = self.outbox.iter().chain(&self.parked).map(|pending| pending.lease.token);
             let held =
                 (is_back || self.was_open).then(|| self.held.keys().copied().chain(unanswered).collect());
             return Some(LeaderRequest::Open { queue: self.queue.clone(), held, priority: self.priority });
@@ -278,7 +285,7 @@ impl<O: Clone> Subscription<O> {
     /// Returns when the subscription has something to do after `now`.
     pub(super) fn timer(&self, now: Millis) -> Option<Millis> {
         let open_at = if let Link::ClosedUntil(at) = self.link { at } else { Millis::NEVER };
-        [open_at, self.sweep_at, self.send_at]
+        [open_at, self.sweep_at, self.send_at, self.unpark_at]
             .into_iter()
             .filter(|at| now < *at && *at != Millis::NEVER)
             .min()
@@ -412,6 +419,10 @@ impl<O: Clone> Subscription<O> {
         if self.in_flight > 0 || now < self.send_at {
             return None;
         }
+        if self.unpark_at <= now {
+            self.outbox.extend(std::mem::take(&mut self.parked));
+            self.unpark_at = Millis::NEVER;
+        }
         if only_ends {
             self.outbox.retain(PendingVerdict::ends_lease);
         }
@@ -438,7 +449,7 @@ impl<O: Clone> Subscription<O> {
     }
 
     /// Handles the leader's answers to a batch. Returns each verdict with its answer, and the round-trip time.
-    /// Verdicts that need a retry go back into the outbox, and are not returned.
+    /// Verdicts that need a retry are parked, and are not returned.
     pub(super) fn answered(
         &mut self,
         answers: Vec<SettleResponse>,
@@ -448,13 +459,12 @@ impl<O: Clone> Subscription<O> {
         let count = std::mem::take(&mut self.in_flight);
         let mut batch: Vec<_> = self.outbox.drain(..count).zip(answers).collect();
 
-        let refused = Vec::from_iter(batch.extract_if(.., |(_, answer)| *answer == SettleResponse::TryAgain));
-        self.is_refused = !refused.is_empty();
+        let refused = batch.extract_if(.., |(_, answer)| *answer == SettleResponse::TryAgain);
+        self.parked.extend(refused.map(|(pending, _)| pending));
+        self.is_refused = !self.parked.is_empty();
         if self.is_refused {
-            self.send_at = now + TRY_AGAIN_PAUSE;
+            self.unpark_at = self.unpark_at.min(now + TRY_AGAIN_PAUSE);
         }
-        // At the front, they could fill every batch. Each is the last verdict of its lease, so others may overtake it.
-        self.outbox.extend(refused.into_iter().map(|(pending, _)| pending));
         self.late_acks -= batch.iter().filter(|(pending, _)| pending.is_late_ack).count();
 
         // The buffer is charged to a pool, so it must not keep the size of a burst.
@@ -466,7 +476,7 @@ impl<O: Clone> Subscription<O> {
     }
 
     pub(super) fn outbox_capacity(&self) -> usize {
-        self.outbox.capacity()
+        self.outbox.capacity() + self.parked.capacity()
     }
 
     pub(super) fn not_answered(&mut self, setback: RetryCause, now: Millis) {
@@ -484,7 +494,7 @@ impl<O: Clone> Subscription<O> {
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.outbox.is_empty()
+        self.outbox.is_empty() && self.parked.is_empty()
     }
 
     /// Returns whether the leader has yet to hear that a task is not alone.

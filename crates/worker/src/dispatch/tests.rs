@@ -167,23 +167,27 @@ fn p4_only_the_outcome_that_found_no_room_is_repeated() {
     let mut host = Host::open(RULES);
     host.deliver([task(10), task(20)]).finish(1, RunOutcome::Done).finish(2, RunOutcome::Done);
     assert_eq!(host.answer(Ok(SettleResponse::TryAgain)).told, []);
+    assert_eq!(host.answer(Ok(SettleResponse::TryAgain)).asked, []);
     assert_matches!(&host.at(1_000).asked[..], [LeaderRequest::Settle(both)] if both.len() == 2);
 
     host.dispatcher.answered(KEY, Ok(vec![SettleResponse::Accepted, SettleResponse::TryAgain]), host.now);
-    assert_eq!(host.step().told, [Confirmed(RunId(2))]);
+    assert_eq!(host.step().told, [Confirmed(RunId(1))]);
     assert_eq!(host.asked, [], "it takes no tasks whose outcomes it cannot store");
 
     assert_matches!(&host.at(2_000).asked[..], [LeaderRequest::Settle(one)] if one.len() == 1);
-    assert_eq!(host.answer(Ok(SettleResponse::Accepted)).told, [Confirmed(RunId(1))]);
+    assert_eq!(host.answer(Ok(SettleResponse::Accepted)).told, [Confirmed(RunId(2))]);
 }
 
 #[test]
 fn an_outcome_that_found_no_room_does_not_hold_up_later_ones() {
     let mut host = Host::open(RULES);
     host.deliver([task(10), task(20)]).finish(1, RunOutcome::Done).finish(2, RunOutcome::Done);
-    host.answer(Ok(SettleResponse::TryAgain)).at(1_000);
+    host.answer(Ok(SettleResponse::TryAgain));
     let [LeaderRequest::Settle(batch)] = &host.asked[..] else { panic!("{:?}", host.asked) };
-    assert_eq!(Vec::from_iter(batch.iter().map(|(lease, _)| lease.token.0)), [20, 10]);
+    assert_eq!(Vec::from_iter(batch.iter().map(|(lease, _)| lease.token.0)), [20]);
+
+    assert_eq!(host.answer(Ok(SettleResponse::Accepted)).told, [Confirmed(RunId(2))]);
+    assert_eq!(host.asked, [], "it takes no tasks while an outcome waits for room");
 }
 
 #[test]
