@@ -10,6 +10,7 @@ mod push;
 mod removal;
 mod search;
 mod selection;
+mod settle;
 mod sorted;
 mod split;
 mod stale;
@@ -26,7 +27,7 @@ use z4_access::{Resource, TargetKind, Verb};
 use z4_host::Idempotency;
 use z4_task_shard::TaskExplanation;
 use z4_tasks::command::{Command, LeaseVerdict, Settlement, TargetTask, TaskRef, UpdateTask};
-use z4_tasks::outcome::{CommandRefusal, SettleResult, UpdatedTask};
+use z4_tasks::outcome::{CommandRefusal, UpdatedTask};
 use z4_tasks::{AttemptInfo, FailureCause, TaskInfo};
 use z4_types::{BucketId, DurationMs, Failure, Millis, QueueName, TaskId};
 
@@ -42,6 +43,7 @@ pub use pending::{PendingTaskInfo, PendingTaskPage};
 pub use removal::{RemovalPlan, RemovalRequest};
 pub use search::SearchPage;
 pub use selection::{BulkAction, BulkProgress, RedriveRate, TaskChange, TaskSelection};
+pub(crate) use settle::WorkerSettlements;
 pub use sorted::{SortedPage, TaskOrder};
 pub(crate) use split::ITEM_OVERHEAD;
 use split::each;
@@ -163,40 +165,6 @@ impl TaskApi<'_> {
     ) -> Result<BTreeMap<TaskId, Millis>, Failure> {
         self.0.authorize_tasks(&[Verb::Consume], ids.clone().into_iter()).await?;
         self.0.ask(BucketId::of(queue), &FIRST_DELIVERIES, ids).await
-    }
-
-    /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
-    /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
-    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<PerTaskResults<SettleResult>, Failure> {
-        self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
-        let mut result_bytes = 0;
-        for settlement in &settlements {
-            valid(settlement.check())?;
-            if let LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. } =
-                &settlement.verdict
-            {
-                result_bytes += result.len();
-            }
-        }
-        self.0.session.count_results(result_bytes)?;
-
-        let mut admitted = Vec::with_capacity(settlements.len());
-        let mut refusals = Vec::new();
-        for (at, settlement) in settlements.into_iter().enumerate() {
-            let (settlement, refusal) = self.0.session.admit_settlement(settlement)?;
-            admitted.push(settlement);
-            refusals.extend(refusal.map(|refusal| (at, refusal)));
-        }
-
-        let mut answers =
-            each(self.0, admitted, |settlement| settlement.id.bucket(), Admitted::settle, outcome!(Settled))
-                .await?;
-        for (at, refusal) in refusals {
-            if answers[at].is_ok() {
-                answers[at] = Err(refusal);
-            }
-        }
-        Ok(answers)
     }
 
     /// Cancels tasks, whatever their state. If an etag is given, the task must have it.

@@ -444,12 +444,8 @@ impl WorkerSession {
                 self.dispatcher.disconnected(key, setback, now);
             }
             Event::Answered(answers) => {
-                if let Ok(SettleResponses { refused_follow_ups: Some(why), .. }) = &answers {
-                    self.warn_of_refused_ack(why);
-                }
-                if answers.as_ref().is_ok_and(|answers| answers.each.contains(&SettleResponse::TryAgain)) {
-                    let text = "cannot store a result or follow-ups, and will try again: the disk is full";
-                    self.warn(reason::DISK_FULL, text.to_owned());
+                if let Ok(answers) = &answers {
+                    self.warn_of_unstored_acks(answers);
                 }
                 let answers = answers.map_err(|failure| self.setback("cannot store outcomes", &failure));
                 self.dispatcher.answered(key, answers.map(|answers| answers.each), now);
@@ -571,6 +567,19 @@ impl WorkerSession {
         }
         self.warn(&failure.reason, format!("{trouble}, and will try again: {failure}"));
         RetryCause::Refused(failure.retry_after.map_or(REFUSAL_PAUSE, Into::into))
+    }
+
+    fn warn_of_unstored_acks(&mut self, answers: &SettleResponses) {
+        if let Some(why) = &answers.refused_follow_ups {
+            self.warn_of_refused_ack(why);
+        }
+
+        let trouble = "cannot store a result or follow-ups, and will try again";
+        if let Some(failure) = &answers.exceeded_quota {
+            self.warn(&failure.reason, format!("{trouble}: {failure}"));
+        } else if answers.each.contains(&SettleResponse::TryAgain) {
+            self.warn(reason::DISK_FULL, format!("{trouble}: the disk is full"));
+        }
     }
 
     fn warn(&mut self, reason: &str, text: String) {

@@ -83,11 +83,13 @@ impl Session {
     }
 
     /// Admits a settlement. An ack with unacceptable follow-ups becomes a nack or a release, and comes with a refusal.
+    /// `rate` is the result of [`Session::check_follow_up_rate`].
     pub(crate) fn admit_settlement(
         &self,
         mut settlement: Settlement,
+        rate: Result<(), Failure>,
     ) -> Result<(Admitted<Settlement>, Option<CommandRefusal>), Failure> {
-        let refusal = self.admit_follow_ups(&mut settlement.verdict)?;
+        let refusal = self.admit_follow_ups(&mut settlement.verdict, rate)?;
         self.prepare_report(&mut settlement);
         Ok((Admitted(settlement), refusal))
     }
@@ -169,13 +171,18 @@ impl Session {
         Ok(Admitted(TaskMove { id, to }))
     }
 
-    fn admit_follow_ups(&self, verdict: &mut LeaseVerdict) -> Result<Option<CommandRefusal>, Failure> {
+    fn admit_follow_ups(
+        &self,
+        verdict: &mut LeaseVerdict,
+        rate: Result<(), Failure>,
+    ) -> Result<Option<CommandRefusal>, Failure> {
         // The state machine checks that a follow-up joins no batch but that of its own task.
         let LeaseVerdict::AckThen { follow_ups, .. } = &mut *verdict else { return Ok(None) };
         for follow_up in &mut *follow_ups {
             drop_trusted_labels(&mut follow_up.task);
         }
-        let Err(failure) = self.admit(QuotaRule::Overdraft, follow_ups.iter().map(queue_and_task)) else {
+        let tasks = follow_ups.iter().map(queue_and_task);
+        let Err(failure) = rate.and_then(|()| self.admit(QuotaRule::Overdraft, tasks)) else {
             return Ok(None);
         };
 

@@ -14,7 +14,7 @@ use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
 use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::TaskTypes;
 use z4_tasks::command::{AttemptReport, LeaseVerdict, Settlement};
-use z4_tasks::outcome::{CommandRefusal, SettleResult};
+use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{CONSUMER_OUTBOX_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
 use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, QueueName};
 use z4_worker::dispatch::{self, HandlerId, LeaderRequest, SettleResponse, SubscriptionKey};
@@ -22,6 +22,7 @@ use z4_worker::{CreditGroup, LeaseKey, SubscriptionPriority};
 
 use crate::consumers::{Consumer, ConsumerEvent, DeliveryStream, SubscribeRequest, release};
 use crate::session::Session;
+use crate::tasks::WorkerSettlements;
 
 /// A consumer's credit for bytes. It is filled up when half is used, because the outbox is what limits memory here.
 const CREDIT_BYTES: u64 = 2 * CONSUMER_OUTBOX_BYTES_MAX as u64;
@@ -63,15 +64,21 @@ pub(super) struct SettleResponses {
     pub(super) each: Vec<SettleResponse>,
     /// Why an ack does not count. The handler has returned by then, so only the worker's log can say it.
     pub(super) refused_follow_ups: Option<String>,
+    /// The quota that an ack is waiting for, if any.
+    pub(super) exceeded_quota: Option<Failure>,
 }
 
 impl SettleResponses {
-    fn of(settled: &[Result<SettleResult, CommandRefusal>]) -> Self {
-        let refused_follow_ups = settled.iter().find_map(|one| match one {
+    fn of(WorkerSettlements { answers, exceeded_quota }: WorkerSettlements) -> Self {
+        let refused_follow_ups = answers.iter().find_map(|one| match one {
             Err(CommandRefusal::FollowUpsRefused(why)) => Some(why.clone()),
             _ => None,
         });
-        Self { each: settled.iter().map(z4_task_shard::answer_of).collect(), refused_follow_ups }
+        Self {
+            each: answers.iter().map(z4_task_shard::answer_of).collect(),
+            refused_follow_ups,
+            exceeded_quota,
+        }
     }
 }
 
@@ -359,12 +366,13 @@ impl Subscriptions {
         let session = self.session.clone();
         self.settling.push(Box::pin(async move {
             let count = settlements.len();
-            let answers = match session.call().tasks().settle(settlements).await {
-                Ok(answers) => Ok(SettleResponses::of(&answers)),
+            let answers = match session.call().tasks().settle_for_worker(settlements).await {
+                Ok(answers) => Ok(SettleResponses::of(answers)),
                 // The user has lost the right to this queue, and with it the leases.
                 Err(failure) if failure.kind == ErrorKind::Denied => Ok(SettleResponses {
                     each: vec![SettleResponse::LeaseLost; count],
                     refused_follow_ups: None,
+                    exceeded_quota: None,
                 }),
                 Err(failure) => Err(failure),
             };

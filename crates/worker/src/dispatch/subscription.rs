@@ -23,7 +23,7 @@ const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The shortest pause before a request is repeated. It can be short, because a request waits for a leader by itself.
 const RETRY_PAUSE: DurationMs = DurationMs(50);
-/// How long to wait before retrying verdicts that the leader could not store because a disk is full.
+/// How long to wait before retrying verdicts that could not be stored because of a full disk or a quota.
 const TRY_AGAIN_PAUSE: DurationMs = DurationMs(1_000);
 /// Leases are looked through at most so often, however many there are.
 const SWEEP_PAUSE: DurationMs = DurationMs(20);
@@ -123,7 +123,7 @@ pub(super) struct Subscription<O> {
     /// Whether they were refused, and not answered since. The outcomes of further tasks would only wait behind them.
     is_refused: bool,
 
-    /// The verdicts that the leader had no room for. They wait outside the outbox until `unpark_at`, so that they delay
+    /// The verdicts that could not be stored yet. They wait outside the outbox until `unpark_at`, so that they delay
     /// no others. That order is safe, because each is the last verdict of its lease.
     parked: Vec<PendingVerdict<O>>,
     unpark_at: Millis,

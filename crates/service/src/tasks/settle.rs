@@ -1,0 +1,147 @@
+//! Ends and extends leases.
+//!
+//! A full disk or a quota can keep an ack's result or follow-ups from being stored for a while. A caller of `settle`
+//! is told so, and decides what to do. On a `Work` stream the handler has already returned, so the ack waits instead:
+//! the dispatcher repeats it, and we keep its lease and its time limit from ending meanwhile (P4, P13).
+//!
+//! # Caveats
+//! - Follow-ups that exceed a quota of *stored* tasks or bytes never wait, because the worker may be the only one that
+//!   can make room. Their task is released.
+//! - Each attempt to store follow-ups counts toward the push rate.
+
+use z4_access::Verb;
+use z4_tasks::command::{LeaseVerdict, Settlement};
+use z4_tasks::outcome::{CommandRefusal, SettleResult};
+use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, TaskId};
+
+use super::split::each;
+use super::{PerTaskResults, TaskApi};
+use crate::admission::Admitted;
+use crate::refusals::valid;
+use crate::rpc::outcome;
+
+/// How long a lease and its time limit last after each attempt to store a waiting ack.
+const RETRY_WINDOW: DurationMs = DurationMs::from_secs(10);
+
+/// The answers to the settlements of a `Work` stream.
+pub(crate) struct WorkerSettlements {
+    /// An ack that has to wait is refused with `NoRoomForResult`.
+    pub(crate) answers: PerTaskResults<SettleResult>,
+    /// The quota that an ack is waiting for, if any.
+    pub(crate) exceeded_quota: Option<Failure>,
+}
+
+impl TaskApi<'_> {
+    /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
+    /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
+    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<PerTaskResults<SettleResult>, Failure> {
+        self.check_settlements(&settlements).await?;
+        let session = self.0.session;
+        session
+            .count_results(settlements.iter().map(|settlement| result_bytes(&settlement.verdict)).sum())?;
+
+        let mut admitted = Vec::with_capacity(settlements.len());
+        for settlement in settlements {
+            let rate = session.check_follow_up_rate(&settlement.verdict);
+            admitted.push(session.admit_settlement(settlement, rate)?);
+        }
+        self.propose_settlements(admitted).await
+    }
+
+    /// Like [`Self::settle`], for a caller that repeats the acks that have to wait.
+    pub(crate) async fn settle_for_worker(
+        self,
+        settlements: Vec<Settlement>,
+    ) -> Result<WorkerSettlements, Failure> {
+        self.check_settlements(&settlements).await?;
+        let session = self.0.session;
+        let leases = Vec::from_iter(settlements.iter().map(|settlement| (settlement.id, settlement.token)));
+
+        let mut admitted = Vec::with_capacity(settlements.len());
+        let (mut over_quota, mut exceeded_quota) = (Vec::new(), None);
+        for (at, settlement) in settlements.into_iter().enumerate() {
+            let rate = session.check_follow_up_rate(&settlement.verdict);
+            match rate.and_then(|()| session.count_results(result_bytes(&settlement.verdict))) {
+                Ok(()) => admitted.push(session.admit_settlement(settlement, Ok(()))?),
+                Err(failure) if failure.kind == ErrorKind::Overloaded => {
+                    over_quota.push(at);
+                    exceeded_quota = Some(failure);
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+
+        let mut answers = self.propose_settlements(admitted).await?;
+        for at in over_quota {
+            answers.insert(at, Err(CommandRefusal::NoRoomForResult(leases[at].0)));
+        }
+        for (at, id) in self.keep_waiting_leases(&leases, &answers).await {
+            answers[at] = Err(CommandRefusal::NotFound(id));
+        }
+        Ok(WorkerSettlements { answers, exceeded_quota })
+    }
+
+    /// Extends the leases and time limits of the acks that have to wait. Returns the positions and ids of those whose
+    /// tasks have ended, for example because they were purged.
+    async fn keep_waiting_leases(
+        self,
+        leases: &[(TaskId, LeaseToken)],
+        answers: &PerTaskResults<SettleResult>,
+    ) -> Vec<(usize, TaskId)> {
+        let is_waiting = |at: &usize| matches!(answers[*at], Err(CommandRefusal::NoRoomForResult(_)));
+        let waiting = Vec::from_iter((0..answers.len()).filter(is_waiting));
+        if waiting.is_empty() {
+            return Vec::new();
+        }
+
+        // Only `Spare` can move a time limit, but it counts as the worker's absence, and would use up the grace that
+        // the lease gets after an outage. The slightly shorter `Extend` always changes the lease, which clears that.
+        let verdicts = [
+            LeaseVerdict::Spare { ttl: DurationMs(RETRY_WINDOW.0 + 1) },
+            LeaseVerdict::Extend { ttl: RETRY_WINDOW },
+        ];
+        let extensions = waiting.iter().flat_map(|at| {
+            let (id, token) = leases[*at];
+            verdicts.clone().map(|verdict| Settlement::new(id, token, verdict))
+        });
+
+        // The other verdicts have been stored, so a failure must not hide their answers. The next attempt repeats this.
+        let extended = self.settle(extensions.collect()).await.unwrap_or_default();
+        let ended = waiting.into_iter().zip(extended.chunks(verdicts.len()));
+        ended
+            .filter(|(_, answers)| matches!(answers[0], Err(CommandRefusal::NotFound(_))))
+            .map(|(at, _)| (at, leases[at].0))
+            .collect()
+    }
+
+    async fn check_settlements(self, settlements: &[Settlement]) -> Result<(), Failure> {
+        self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
+        settlements.iter().try_for_each(|settlement| valid(settlement.check()))
+    }
+
+    /// Proposes settlements. If one comes with a refusal, that is its answer once it has taken effect.
+    async fn propose_settlements(
+        self,
+        admitted: Vec<(Admitted<Settlement>, Option<CommandRefusal>)>,
+    ) -> Result<PerTaskResults<SettleResult>, Failure> {
+        let (admitted, refusals): (Vec<_>, Vec<_>) = admitted.into_iter().unzip();
+        let mut answers =
+            each(self.0, admitted, |settlement| settlement.id.bucket(), Admitted::settle, outcome!(Settled))
+                .await?;
+        for (answer, refusal) in answers.iter_mut().zip(refusals) {
+            if let Some(refusal) = refusal
+                && answer.is_ok()
+            {
+                *answer = Err(refusal);
+            }
+        }
+        Ok(answers)
+    }
+}
+
+fn result_bytes(verdict: &LeaseVerdict) -> usize {
+    match verdict {
+        LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. } => result.len(),
+        _ => 0,
+    }
+}
