@@ -238,6 +238,16 @@ async fn full_disk(run: &ScenarioContext) {
     disk.set_capacity(None);
 }
 
+/// Leaves every host less than half of its disk reserve. The hosts can still write, but refuse new tasks and results.
+pub(crate) async fn spend_reserves_during(run: &ScenarioContext, shortage: impl Future<Output = ()>) {
+    let disks = Vec::from_iter(run.cluster.servers().iter().map(|server| server.disk.borrow().clone()));
+    run.monitor.set_outage(true);
+    disks.iter().for_each(|disk| disk.set_capacity(Some(disk.used_bytes() + (100 << 20))));
+    shortage.await;
+    disks.iter().for_each(|disk| disk.set_capacity(None));
+    run.monitor.set_outage(false);
+}
+
 async fn bit_rot(run: &ScenarioContext) {
     run.monitor.allow_warning("damage");
     let victim = run.cluster.any_server();

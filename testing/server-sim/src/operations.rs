@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
+use z4_access::{AccessCommand, Quota};
 use z4_host::{CommandRequest, Idempotency, PlacementRules};
 use z4_registry::RegistryCommand;
 use z4_service::{LeaseRequest, UpgradeCommand};
@@ -20,7 +21,7 @@ use crate::scenario::{ScenarioContext, ScenarioStep, steps};
 use crate::server::{ADMIN, Server, call};
 use crate::stale_dns::{stale_dns_for_all, stale_dns_for_new_hosts};
 use crate::workload::{
-    NEIGHBOUR, SerialWebhook, WorkerFleet, deploy, explore, queue, relay_outbox, request_id,
+    AMPLE_QUOTA, NEIGHBOUR, SerialWebhook, WorkerFleet, deploy, explore, queue, relay_outbox, request_id,
 };
 use crate::world::{below, millis, one_in, pick, random};
 
@@ -38,6 +39,8 @@ pub(crate) const MAINTENANCE: &[ScenarioStep] = steps![
     stale_dns_for_new_hosts,
     full_queues,
     crashing_workers,
+    acks_on_full_disks,
+    acks_over_quota,
     deploy_workers,
     hand_over_webhook
 ];
@@ -58,7 +61,7 @@ async fn take_backup(run: &ScenarioContext) {
 /// Workers crash or lose their hosts in the middle of their tasks (P13).
 async fn crashing_workers(run: &ScenarioContext) {
     run.monitor.allow_warning("queue dan/");
-    let mut fleet = WorkerFleet::start(&run.cluster);
+    let mut fleet = WorkerFleet::start(&run.cluster, LeaseVerdict::Ack);
     for _ in 0..2 {
         fleet.push().await;
         if one_in(2) {
@@ -70,6 +73,71 @@ async fn crashing_workers(run: &ScenarioContext) {
         }
     }
     fleet.finish().await;
+}
+
+/// All disks fill up while handlers run, so their results or follow-ups have to wait (P4, P13).
+async fn acks_on_full_disks(run: &ScenarioContext) {
+    let fleet = busy_fleet(run, rich_ack(one_in(2))).await;
+    crate::faults::spend_reserves_during(run, disturb_waiting_acks(run, &fleet)).await;
+    fleet.finish().await;
+}
+
+/// The same, because the workers' user has exceeded its push rate or its storage quota.
+async fn acks_over_quota(run: &ScenarioContext) {
+    if !run.cluster.options.is_secured {
+        return;
+    }
+    let set_quota = async |quota| {
+        let change = AccessCommand::SetQuota { user: NEIGHBOUR.into(), quota };
+        run.cluster.must("set a quota", ADMIN, call!(|call| call.users().change(change.clone()).await)).await;
+    };
+
+    let has_follow_ups = one_in(2);
+    let fleet = busy_fleet(run, rich_ack(has_follow_ups)).await;
+    let tight = if has_follow_ups {
+        Quota { pushes_per_second: 1, ..AMPLE_QUOTA }
+    } else {
+        Quota { bytes: 1, ..AMPLE_QUOTA }
+    };
+    set_quota(tight).await;
+    disturb_waiting_acks(run, &fleet).await;
+    set_quota(AMPLE_QUOTA).await;
+    fleet.finish().await;
+}
+
+fn rich_ack(has_follow_ups: bool) -> LeaseVerdict {
+    let result = "done".into();
+    if !has_follow_ups {
+        return LeaseVerdict::AckWith { result };
+    }
+    let follow_up = FollowUp { queue: queue(&format!("{NEIGHBOUR}/next")), task: NewTask::default() };
+    LeaseVerdict::AckThen { result, follow_ups: vec![follow_up; 80] }
+}
+
+async fn busy_fleet(run: &ScenarioContext, rich_ack: LeaseVerdict) -> WorkerFleet {
+    run.monitor.allow_warning("queue dan/");
+    let mut fleet = WorkerFleet::start(&run.cluster, rich_ack);
+    for _ in 0..3 {
+        fleet.push().await;
+    }
+    fleet
+}
+
+/// Waits for longer than any time limit, with a fault in the middle.
+async fn disturb_waiting_acks(run: &ScenarioContext, fleet: &WorkerFleet) {
+    sleep(millis(10_000..20_000)).await;
+    match below(4) {
+        0 => fleet.disturb_a_worker(),
+        1 => transfer(run, any_task_shard(&run.cluster).await).await,
+        2 => {
+            crate::faults::lose_majority_during(run, sleep(millis(3_000..15_000))).await;
+            // The disks may still be full.
+            run.monitor.set_outage(true);
+        }
+        _ => {}
+    }
+    sleep(millis(5_000..20_000)).await;
+    run.monitor.set_outage(false);
 }
 
 /// Workers of two versions and a broken one share a queue, and lose their connections (P13).

@@ -51,6 +51,10 @@ const POLLED: &str = "bob/polled";
 const WEBHOOKS: &str = "cyd/webhooks";
 const LEASE: DurationMs = DurationMs(5_000);
 
+/// The quota of each tenant of a secured cluster.
+pub(crate) const AMPLE_QUOTA: Quota =
+    Quota { pushes_per_second: 10_000, tasks: 100_000, bytes: 1 << 30, connections: 100 };
+
 /// A fourth tenant, whose queues the ledger does not track.
 pub(crate) const NEIGHBOUR: &str = "dan";
 
@@ -133,8 +137,8 @@ impl Workload {
         }
         for name in ["ann", "bob", "cyd", NEIGHBOUR] {
             let scope = RoleScope { targets: [GrantTarget::Queues(format!("{name}/*"))].into() };
-            let quota = Quota { pushes_per_second: 10_000, tasks: 100_000, bytes: 1 << 30, connections: 100 };
-            let user = User { roles: [("admin".into(), scope)].into(), quota, ..User::default() };
+            let user =
+                User { roles: [("admin".into(), scope)].into(), quota: AMPLE_QUOTA, ..User::default() };
             let create = AccessCommand::CreateUser { name: name.into(), user };
             self.cluster
                 .must("create a user", ADMIN, call!(|call| call.users().change(create.clone()).await))

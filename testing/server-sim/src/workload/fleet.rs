@@ -38,8 +38,11 @@ pub(crate) struct WorkerFleet {
 }
 
 /// What has really happened to each task. A task's payload is its index.
-#[derive(Default)]
-struct AttemptOracle(RefCell<Vec<AttemptHistory>>);
+struct AttemptOracle {
+    tasks: RefCell<Vec<AttemptHistory>>,
+    /// How half of the successful handlers end. The others send a plain ack.
+    rich_ack: LeaseVerdict,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
@@ -52,6 +55,7 @@ enum Ending {
 #[derive(Debug)]
 struct AttemptHistory {
     ending: Ending,
+    has_rich_ack: bool,
     duration: Duration,
     time_limit: Option<Duration>,
     failures: u32,
@@ -62,10 +66,11 @@ struct AttemptHistory {
 }
 
 impl WorkerFleet {
-    pub(crate) fn start(cluster: &Rc<Cluster>) -> Self {
+    /// Starts workers, some of whose successful handlers end with `rich_ack`.
+    pub(crate) fn start(cluster: &Rc<Cluster>, rich_ack: LeaseVerdict) -> Self {
         let queues = [(); 2].map(|()| format!("{NEIGHBOUR}/fleet-{:x}", random() as u32));
         let names = queues.each_ref().map(String::as_str);
-        let oracle = Rc::<AttemptOracle>::default();
+        let oracle = Rc::new(AttemptOracle { tasks: RefCell::default(), rich_ack });
 
         let mut workers = JoinSet::new();
         let mut fault_senders = Vec::new();
@@ -138,10 +143,11 @@ impl AttemptOracle {
         let duration = Duration::from_millis(if one_in(12) { 12_000 } else { pick(&[0, 0, 0, 300, 4_000]) });
         let time_limit = (ending == Ending::Hang || one_in(4)).then_some(duration + Duration::from_secs(2));
 
-        let mut tasks = self.0.borrow_mut();
+        let mut tasks = self.tasks.borrow_mut();
         let payload = tasks.len().to_le_bytes().to_vec().into();
         tasks.push(AttemptHistory {
             ending,
+            has_rich_ack: one_in(2),
             duration,
             time_limit,
             failures: 0,
@@ -159,7 +165,7 @@ impl AttemptOracle {
     }
 
     fn history(&self, index: usize) -> RefMut<'_, AttemptHistory> {
-        let mut history = RefMut::map(self.0.borrow_mut(), |tasks| &mut tasks[index]);
+        let mut history = RefMut::map(self.tasks.borrow_mut(), |tasks| &mut tasks[index]);
         if history.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             history.fail();
         }
@@ -205,6 +211,7 @@ impl Application for AttemptOracle {
             }
         }
         match history.ending {
+            Ending::Success if history.has_rich_ack => Some(self.rich_ack.clone()),
             Ending::Success => Some(LeaseVerdict::Ack),
             Ending::Failure => {
                 Some(LeaseVerdict::Nack { delay: None, slow_group: None, reason: "failed".into() })
