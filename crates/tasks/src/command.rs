@@ -97,7 +97,7 @@ pub enum LeaseVerdict {
         ttl: DurationMs,
     },
     /// An outage may have kept the consumer from reporting. So neither the lease nor the time limit ends before `ttl`
-    /// from now. Only the leader reports this.
+    /// from now. Only z4 itself reports this. It also does so while an ack has to wait.
     Spare {
         /// How long the lease lasts at least from now on.
         ttl: DurationMs,

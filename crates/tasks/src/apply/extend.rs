@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - The token stays the same.
-//! - Only the leader can move a lease past its time limit, after an outage or while an ack waits for disk space.
+//! - Only z4 itself can move a lease past its time limit: after an outage, or while an ack has to wait.
 
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, PROGRESS_BYTES_MAX};
 use z4_types::{DurationMs, TaskId, TaskState};
