@@ -39,7 +39,7 @@ use z4_tasks::command::Command;
 use z4_tasks::{RequeueCommand, encode};
 
 use crate::storage_ledger::ROW_OVERHEAD;
-pub(crate) use commands::{TaskMove, offers, outgoing_rows};
+pub(crate) use commands::{OverQuota, TaskMove, offers, outgoing_rows};
 
 /// A value whose tasks have passed admission. It is read-only, so it cannot change after its checks.
 #[derive(Clone, Serialize, Deserialize)]

@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 use z4_access::{Quota, TargetKind, Verb};
 use z4_host::Error;
 use z4_task_shard::TaskShard;
-use z4_tasks::command::LeaseVerdict;
 use z4_types::{ErrorKind, Failure, HostId, Index, QueueName, ShardId, ShardKind, reason};
 
 use crate::accounts::{Account, Table};
@@ -64,12 +63,6 @@ impl Session {
 
     pub(crate) fn count_push(&self, push: Amount) -> Result<(), Failure> {
         self.count_by(|pushes, quota| pushes.admit(quota, push, Instant::now()))
-    }
-
-    /// Checks that the user's push rate allows this verdict now. It limits only acks with follow-ups.
-    pub(crate) fn check_follow_up_rate(&self, verdict: &LeaseVerdict) -> Result<(), Failure> {
-        let LeaseVerdict::AckThen { .. } = verdict else { return Ok(()) };
-        self.count_by(|pushes, quota| pushes.check_follow_up_rate(quota, Instant::now()))
     }
 
     pub(crate) fn count_follow_ups(&self, push: Amount) -> Result<(), Failure> {

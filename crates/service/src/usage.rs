@@ -79,25 +79,22 @@ pub(crate) type QuotaResult = Result<(), (String, Duration)>;
 impl Pushes {
     /// Counts a push, unless it is above the quota.
     pub(crate) fn admit(&mut self, quota: &Quota, push: Amount, now: Instant) -> QuotaResult {
-        self.check_stored(1, quota, push)?;
-        self.check_rate(Duration::from_secs(1), quota, now)?;
-        self.count(quota, push, now);
-        Ok(())
+        self.admit_within(1, Duration::from_secs(1), quota, push, now)
     }
 
-    /// Checks that the rate allows an ack with follow-ups now.
-    pub(crate) fn check_follow_up_rate(&self, quota: &Quota, now: Instant) -> QuotaResult {
-        self.check_rate(FOLLOW_UP_BURST, quota, now)
-    }
-
-    /// Counts the follow-ups of an ack, unless too much is stored. The caller has checked the rate.
+    /// Does the same for the follow-ups of an ack.
     pub(crate) fn admit_follow_ups(&mut self, quota: &Quota, push: Amount, now: Instant) -> QuotaResult {
-        self.check_stored(HARD_LIMIT_FACTOR, quota, push)?;
-        self.count(quota, push, now);
-        Ok(())
+        self.admit_within(HARD_LIMIT_FACTOR, FOLLOW_UP_BURST, quota, push, now)
     }
 
-    fn check_stored(&self, factor: u64, quota: &Quota, push: Amount) -> QuotaResult {
+    fn admit_within(
+        &mut self,
+        factor: u64,
+        burst: Duration,
+        quota: &Quota,
+        push: Amount,
+        now: Instant,
+    ) -> QuotaResult {
         let stored = self.stored.0.plus(self.here.minus(self.stored.1)).plus(push);
         for (limit, stored, unit) in
             [(quota.tasks, stored.tasks, "stored task"), (quota.bytes, stored.bytes, "stored byte")]
@@ -109,22 +106,16 @@ impl Pushes {
                 ));
             }
         }
-        Ok(())
-    }
-
-    fn check_rate(&self, burst: Duration, quota: &Quota, now: Instant) -> QuotaResult {
-        if let Some(wait) = self.debt(quota, now).checked_sub(burst) {
+        let debt = self.debt(quota, now);
+        if let Some(wait) = debt.checked_sub(burst) {
             return Err((
                 format!("{} pushes a second", quota.pushes_per_second),
                 wait.max(Duration::from_millis(10)),
             ));
         }
-        Ok(())
-    }
-
-    fn count(&mut self, quota: &Quota, push: Amount, now: Instant) {
         self.take(quota, push.tasks, now);
         self.here = self.here.plus(push);
+        Ok(())
     }
 
     pub(crate) fn take(&mut self, quota: &Quota, tasks: u64, now: Instant) {

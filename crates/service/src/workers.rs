@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use z4_access::{Resource, TargetKind, Verb};
@@ -244,9 +245,9 @@ impl WorkerSession {
     pub fn finished(
         &mut self,
         run: RunId,
-        verdict: LeaseVerdict,
+        mut verdict: LeaseVerdict,
         report: AttemptReport,
-        memory: Arc<dyn Send + Sync>,
+        mut memory: Arc<dyn Send + Sync>,
     ) -> Result<(), Failure> {
         if !self.dispatcher.has_run(run) {
             // A growing buffer doubles its capacity.
@@ -269,10 +270,19 @@ impl WorkerSession {
         let report_bytes =
             report.output.as_ref().map_or(0, |output| output.stack_trace.len() + output.log.len());
 
+        let bytes = verdict_bytes + report_bytes;
+
+        // Such an ack may wait for minutes. The pool for requests is small, and later outcomes have to pass through it.
+        let may_wait = ending == RunOutcome::Done && verdict_bytes > 0;
+        if may_wait && let Some(permit) = self.memory.take_for_ack(bytes) {
+            detach_from_request(&mut verdict);
+            memory = Arc::new(permit);
+        }
+
         let finished = FinishedRun {
             ending,
             run_micros: report.run_micros,
-            bytes: verdict_bytes + report_bytes,
+            bytes,
             outcome: Outcome { verdict, report, _memory: memory },
         };
         self.dispatcher.finished(run, finished, self.now());
@@ -597,6 +607,17 @@ impl WorkerSession {
 
     fn now(&self) -> Millis {
         Millis(self.start.elapsed().as_millis() as u64)
+    }
+}
+
+/// Copies an ack's result and payloads. As slices, they would keep the whole buffer of their request alive.
+fn detach_from_request(verdict: &mut LeaseVerdict) {
+    let detach = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
+    if let LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. } = verdict {
+        detach(result);
+    }
+    if let LeaseVerdict::AckThen { follow_ups, .. } = verdict {
+        follow_ups.iter_mut().for_each(|follow_up| detach(&mut follow_up.task.payload));
     }
 }
 

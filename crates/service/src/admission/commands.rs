@@ -38,6 +38,15 @@ pub(crate) struct TaskMove {
     pub(crate) to: QueueName,
 }
 
+/// What happens to an ack whose follow-ups exceed a quota that will have room again by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OverQuota {
+    /// Its task is released.
+    Release,
+    /// Admission fails with `Overloaded`, and the caller repeats the ack later.
+    Wait,
+}
+
 impl Session {
     /// Admits an outbox row that was inserted `waited` ago.
     ///
@@ -83,13 +92,12 @@ impl Session {
     }
 
     /// Admits a settlement. An ack with unacceptable follow-ups becomes a nack or a release, and comes with a refusal.
-    /// `rate` is the result of [`Session::check_follow_up_rate`].
     pub(crate) fn admit_settlement(
         &self,
         mut settlement: Settlement,
-        rate: Result<(), Failure>,
+        over_quota: OverQuota,
     ) -> Result<(Admitted<Settlement>, Option<CommandRefusal>), Failure> {
-        let refusal = self.admit_follow_ups(&mut settlement.verdict, rate)?;
+        let refusal = self.admit_follow_ups(&mut settlement.verdict, over_quota)?;
         self.prepare_report(&mut settlement);
         Ok((Admitted(settlement), refusal))
     }
@@ -174,17 +182,22 @@ impl Session {
     fn admit_follow_ups(
         &self,
         verdict: &mut LeaseVerdict,
-        rate: Result<(), Failure>,
+        over_quota: OverQuota,
     ) -> Result<Option<CommandRefusal>, Failure> {
         // The state machine checks that a follow-up joins no batch but that of its own task.
         let LeaseVerdict::AckThen { follow_ups, .. } = &mut *verdict else { return Ok(None) };
         for follow_up in &mut *follow_ups {
             drop_trusted_labels(&mut follow_up.task);
         }
-        let tasks = follow_ups.iter().map(queue_and_task);
-        let Err(failure) = rate.and_then(|()| self.admit(QuotaRule::Overdraft, tasks)) else {
+        let Err(failure) = self.admit(QuotaRule::Overdraft, follow_ups.iter().map(queue_and_task)) else {
             return Ok(None);
         };
+
+        // The rate recovers. So do the estimates of what is stored, which include earlier attempts to store this ack.
+        let may_wait = over_quota == OverQuota::Wait && failure.kind == ErrorKind::Overloaded;
+        if may_wait && self.has_measured_room(follow_ups.iter().map(|follow_up| &follow_up.task))? {
+            return Err(failure);
+        }
 
         let reason = format!("the follow-ups were refused: {}", failure.message);
         *verdict = match failure.kind {

@@ -8,8 +8,8 @@ use z4_types::{Failure, QueueName, labels};
 
 use crate::refusals::valid;
 use crate::session::Session;
-use crate::storage_ledger::ROW_OVERHEAD;
-use crate::usage::Amount;
+use crate::storage_ledger::{ROW_OVERHEAD, StorageLedger};
+use crate::usage::{Amount, HARD_LIMIT_FACTOR};
 
 /// The labels that z4 must be able to trust. With another task's webhook id, a producer could make the receiver discard
 /// that task as a duplicate.
@@ -52,10 +52,25 @@ impl Session {
             QuotaRule::Strict => self.count_push(Amount::of(tasks)),
             QuotaRule::Overdraft => {
                 self.count_follow_ups(Amount::of(tasks.clone()))?;
-                self.count_results(tasks.map(|task| task.weight() + ROW_OVERHEAD).sum())
+                self.count_results(stored_bytes(tasks))
             }
             QuotaRule::Deferred => Ok(()),
         }
+    }
+
+    /// Returns whether follow-ups fit within the hard limits, judging only by what was last seen in storage.
+    pub(super) fn has_measured_room<'t>(
+        &self,
+        tasks: impl Iterator<Item = &'t NewTask> + Clone,
+    ) -> Result<bool, Failure> {
+        let account = self.account()?;
+        let quota = &account.user.quota;
+        let fits = |amount: u64, quota: u64| quota == 0 || amount <= quota.saturating_mul(HARD_LIMIT_FACTOR);
+
+        let unfinished = account.usage.pushes().stored.0.plus(Amount::of(tasks.clone()));
+        let measured: u64 = account.usage.ledgers.lock().iter().map(StorageLedger::measured).sum();
+        let bytes = unfinished.bytes.max(measured + stored_bytes(tasks) as u64);
+        Ok(fits(unfinished.tasks, quota.tasks) && fits(bytes, quota.bytes))
     }
 
     /// Checks that the caller may move existing tasks from a queue, or from all that match a pattern, to `to`.
@@ -68,6 +83,10 @@ impl Session {
     pub(super) fn authorize_push(&self, queue: &QueueName) -> Result<(), Failure> {
         self.authorize(Verb::Push, Resource::Queue(queue.as_str()))
     }
+}
+
+fn stored_bytes<'t>(tasks: impl Iterator<Item = &'t NewTask>) -> usize {
+    tasks.map(|task| task.weight() + ROW_OVERHEAD).sum()
 }
 
 /// Removes the labels that only z4 may set. They are not refused, because programs copy a dead letter's labels to new

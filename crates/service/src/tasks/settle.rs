@@ -16,12 +16,12 @@ use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, TaskId};
 
 use super::split::each;
 use super::{PerTaskResults, TaskApi};
-use crate::admission::Admitted;
+use crate::admission::{Admitted, OverQuota};
 use crate::refusals::valid;
 use crate::rpc::outcome;
 
-/// How long a lease and its time limit last after each attempt to store a waiting ack.
-const RETRY_WINDOW: DurationMs = DurationMs::from_secs(10);
+/// After each attempt to store a waiting ack, its lease and its time limit last at least this long.
+const RETRY_WINDOW_MIN: DurationMs = DurationMs::from_secs(10);
 
 /// The answers to the settlements of a `Work` stream.
 pub(crate) struct WorkerSettlements {
@@ -40,18 +40,17 @@ impl TaskApi<'_> {
         session
             .count_results(settlements.iter().map(|settlement| result_bytes(&settlement.verdict)).sum())?;
 
-        let mut admitted = Vec::with_capacity(settlements.len());
-        for settlement in settlements {
-            let rate = session.check_follow_up_rate(&settlement.verdict);
-            admitted.push(session.admit_settlement(settlement, rate)?);
-        }
+        let admit = |settlement| session.admit_settlement(settlement, OverQuota::Release);
+        let admitted = settlements.into_iter().map(admit).collect::<Result<_, _>>()?;
         self.propose_settlements(admitted).await
     }
 
-    /// Like [`Self::settle`], for a caller that repeats the acks that have to wait.
+    /// Like [`Self::settle`], for a caller that repeats the acks that have to wait. `lease` is the duration of its
+    /// leases.
     pub(crate) async fn settle_for_worker(
         self,
         settlements: Vec<Settlement>,
+        lease: DurationMs,
     ) -> Result<WorkerSettlements, Failure> {
         self.check_settlements(&settlements).await?;
         let session = self.0.session;
@@ -60,9 +59,9 @@ impl TaskApi<'_> {
         let mut admitted = Vec::with_capacity(settlements.len());
         let (mut over_quota, mut exceeded_quota) = (Vec::new(), None);
         for (at, settlement) in settlements.into_iter().enumerate() {
-            let rate = session.check_follow_up_rate(&settlement.verdict);
-            match rate.and_then(|()| session.count_results(result_bytes(&settlement.verdict))) {
-                Ok(()) => admitted.push(session.admit_settlement(settlement, Ok(()))?),
+            let counted = session.count_results(result_bytes(&settlement.verdict));
+            match counted.and_then(|()| session.admit_settlement(settlement, OverQuota::Wait)) {
+                Ok(one) => admitted.push(one),
                 Err(failure) if failure.kind == ErrorKind::Overloaded => {
                     over_quota.push(at);
                     exceeded_quota = Some(failure);
@@ -75,18 +74,19 @@ impl TaskApi<'_> {
         for at in over_quota {
             answers.insert(at, Err(CommandRefusal::NoRoomForResult(leases[at].0)));
         }
-        for (at, id) in self.keep_waiting_leases(&leases, &answers).await {
+        for (at, id) in self.keep_waiting_leases(&leases, &answers, lease.max(RETRY_WINDOW_MIN)).await {
             answers[at] = Err(CommandRefusal::NotFound(id));
         }
         Ok(WorkerSettlements { answers, exceeded_quota })
     }
 
-    /// Extends the leases and time limits of the acks that have to wait. Returns the positions and ids of those whose
-    /// tasks have ended, for example because they were purged.
+    /// Extends the leases and time limits of the acks that have to wait by `ttl`. Returns the positions and ids of
+    /// those whose tasks have ended, for example because they were purged.
     async fn keep_waiting_leases(
         self,
         leases: &[(TaskId, LeaseToken)],
         answers: &PerTaskResults<SettleResult>,
+        ttl: DurationMs,
     ) -> Vec<(usize, TaskId)> {
         let is_waiting = |at: &usize| matches!(answers[*at], Err(CommandRefusal::NoRoomForResult(_)));
         let waiting = Vec::from_iter((0..answers.len()).filter(is_waiting));
@@ -96,16 +96,13 @@ impl TaskApi<'_> {
 
         // Only `Spare` can move a time limit, but it counts as the worker's absence, and would use up the grace that
         // the lease gets after an outage. The slightly shorter `Extend` always changes the lease, which clears that.
-        let verdicts = [
-            LeaseVerdict::Spare { ttl: DurationMs(RETRY_WINDOW.0 + 1) },
-            LeaseVerdict::Extend { ttl: RETRY_WINDOW },
-        ];
+        let verdicts = [LeaseVerdict::Spare { ttl }, LeaseVerdict::Extend { ttl: DurationMs(ttl.0 - 1) }];
         let extensions = waiting.iter().flat_map(|at| {
             let (id, token) = leases[*at];
             verdicts.clone().map(|verdict| Settlement::new(id, token, verdict))
         });
 
-        // The other verdicts have been stored, so a failure must not hide their answers. The next attempt repeats this.
+        // The other verdicts have been stored, so a failure here must not hide their answers.
         let extended = self.settle(extensions.collect()).await.unwrap_or_default();
         let ended = waiting.into_iter().zip(extended.chunks(verdicts.len()));
         ended

@@ -5,7 +5,7 @@
 //! new ones.
 //!
 //! # Not here
-//! - Payloads, which count against the memory for deliveries, and outcomes, which count as their requests.
+//! - Payloads, which count against the memory for deliveries, and most outcomes, which count as their requests.
 //!
 //! Sources: ADR-0078.
 
@@ -63,6 +63,16 @@ impl WorkerMemory {
         self.reserve_for_run(bytes)?;
         self.progress_bytes += bytes;
         Ok(())
+    }
+
+    /// Takes memory for the result and follow-ups of an ack, unless that would throttle the user's workers.
+    pub(super) fn take_for_ack(&self, bytes: usize) -> Option<PoolPermit> {
+        let (claim, (unthrottled_percent, _)) = (self.permit.claim(), TASK_LIMITS[0]);
+        self.pool.has_room_within(claim, bytes, unthrottled_percent).then(|| {
+            let mut permit = self.pool.nothing(claim);
+            permit.force(bytes);
+            permit
+        })
     }
 
     /// Replaces the reservations by what the stream holds now.
