@@ -185,7 +185,7 @@ impl Session {
         over_quota: OverQuota,
     ) -> Result<Option<CommandRefusal>, Failure> {
         // The state machine checks that a follow-up joins no batch but that of its own task.
-        let LeaseVerdict::AckThen { follow_ups, .. } = &mut *verdict else { return Ok(None) };
+        let LeaseVerdict::AckThen { follow_ups, result } = &mut *verdict else { return Ok(None) };
         for follow_up in &mut *follow_ups {
             drop_trusted_labels(&mut follow_up.task);
         }
@@ -195,7 +195,9 @@ impl Session {
 
         // The rate recovers. So do the estimates of what is stored, which include earlier attempts to store this ack.
         let may_wait = over_quota == OverQuota::Wait && failure.kind == ErrorKind::Overloaded;
-        if may_wait && self.has_measured_room(follow_ups.iter().map(|follow_up| &follow_up.task))? {
+        if may_wait
+            && self.has_measured_room(result.len(), follow_ups.iter().map(|follow_up| &follow_up.task))?
+        {
             return Err(failure);
         }
 

@@ -58,9 +58,10 @@ impl Session {
         }
     }
 
-    /// Returns whether follow-ups fit within the hard limits, judging only by what was last seen in storage.
+    /// Returns whether a result and follow-ups fit within the hard limits, judging only by the latest measurements.
     pub(super) fn has_measured_room<'t>(
         &self,
+        result_bytes: usize,
         tasks: impl Iterator<Item = &'t NewTask> + Clone,
     ) -> Result<bool, Failure> {
         let account = self.account()?;
@@ -69,7 +70,7 @@ impl Session {
 
         let unfinished = account.usage.pushes().stored.0.plus(Amount::of(tasks.clone()));
         let measured: u64 = account.usage.ledgers.lock().iter().map(StorageLedger::measured).sum();
-        let bytes = unfinished.bytes.max(measured + stored_bytes(tasks) as u64);
+        let bytes = unfinished.bytes.max(measured + (result_bytes + stored_bytes(tasks)) as u64);
         Ok(fits(unfinished.tasks, quota.tasks) && fits(bytes, quota.bytes))
     }
 

@@ -12,6 +12,7 @@
 use z4_access::Verb;
 use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_tasks::outcome::{CommandRefusal, SettleResult};
+use z4_types::limits::LEASE_MS_MIN;
 use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, TaskId};
 
 use super::split::each;
@@ -20,7 +21,7 @@ use crate::admission::{Admitted, OverQuota};
 use crate::refusals::valid;
 use crate::rpc::outcome;
 
-/// After each attempt to store a waiting ack, its lease and its time limit last at least this long.
+/// After each attempt to store a waiting ack, its time limit lasts at least this long.
 const RETRY_WINDOW_MIN: DurationMs = DurationMs::from_secs(10);
 
 /// The answers to the settlements of a `Work` stream.
@@ -45,12 +46,12 @@ impl TaskApi<'_> {
         self.propose_settlements(admitted).await
     }
 
-    /// Like [`Self::settle`], for a caller that repeats the acks that have to wait. `lease` is the duration of its
-    /// leases.
+    /// Like [`Self::settle`], for a caller that repeats the acks that have to wait. `ttl` is the duration of its
+    /// leases, or zero for that of the queue.
     pub(crate) async fn settle_for_worker(
         self,
         settlements: Vec<Settlement>,
-        lease: DurationMs,
+        ttl: DurationMs,
     ) -> Result<WorkerSettlements, Failure> {
         self.check_settlements(&settlements).await?;
         let session = self.0.session;
@@ -74,7 +75,7 @@ impl TaskApi<'_> {
         for at in over_quota {
             answers.insert(at, Err(CommandRefusal::NoRoomForResult(leases[at].0)));
         }
-        for (at, id) in self.keep_waiting_leases(&leases, &answers, lease.max(RETRY_WINDOW_MIN)).await {
+        for (at, id) in self.keep_waiting_leases(&leases, &answers, ttl).await {
             answers[at] = Err(CommandRefusal::NotFound(id));
         }
         Ok(WorkerSettlements { answers, exceeded_quota })
@@ -94,9 +95,15 @@ impl TaskApi<'_> {
             return Vec::new();
         }
 
-        // Only `Spare` can move a time limit, but it counts as the worker's absence, and would use up the grace that
-        // the lease gets after an outage. The slightly shorter `Extend` always changes the lease, which clears that.
-        let verdicts = [LeaseVerdict::Spare { ttl }, LeaseVerdict::Extend { ttl: DurationMs(ttl.0 - 1) }];
+        // Only `Spare` can move a time limit. But it counts as the worker's absence, and would use up the lease's grace
+        // after an outage. Any other change of the lease clears that count, so we shorten it and restore it.
+        // The handler has returned, so we also say that the task is not to blame for a crash.
+        let verdicts = [
+            LeaseVerdict::Spare { ttl: RETRY_WINDOW_MIN },
+            LeaseVerdict::Spare { ttl },
+            LeaseVerdict::Alone { ttl: DurationMs(LEASE_MS_MIN), is_alone: false },
+            LeaseVerdict::Extend { ttl },
+        ];
         let extensions = waiting.iter().flat_map(|at| {
             let (id, token) = leases[*at];
             verdicts.clone().map(|verdict| Settlement::new(id, token, verdict))

@@ -89,8 +89,6 @@ struct Subscription {
     abort: AbortHandle,
     /// Whether its byte credit has been granted.
     has_started: bool,
-    /// The duration of its leases. It is zero until the consumer is open.
-    lease: DurationMs,
     /// How much of its credit for bytes it has used.
     used_bytes: u64,
     /// The priority of its credit group, if it has one.
@@ -274,14 +272,7 @@ impl Subscriptions {
         self.opening.push(call);
         self.subscriptions.insert(
             key,
-            Subscription {
-                consumer: None,
-                abort,
-                has_started: false,
-                lease: DurationMs(0),
-                used_bytes: 0,
-                shared_at,
-            },
+            Subscription { consumer: None, abort, has_started: false, used_bytes: 0, shared_at },
         );
     }
 
@@ -303,14 +294,7 @@ impl Subscriptions {
         let group = shared_at.map(|priority| CreditGroup { shard: consumer.shard, priority });
         self.subscriptions.insert(
             key,
-            Subscription {
-                consumer: Some(consumer),
-                abort,
-                has_started: false,
-                lease,
-                used_bytes: 0,
-                shared_at,
-            },
+            Subscription { consumer: Some(consumer), abort, has_started: false, used_bytes: 0, shared_at },
         );
         Event::Opened(lease, group)
     }
@@ -379,11 +363,10 @@ impl Subscriptions {
         };
         let settlements: Vec<Settlement> = verdicts.into_iter().map(convert).collect();
 
-        let lease = self.subscriptions.get(&key).map_or(ttl, |subscription| subscription.lease.max(ttl));
         let session = self.session.clone();
         self.settling.push(Box::pin(async move {
             let count = settlements.len();
-            let answers = match session.call().tasks().settle_for_worker(settlements, lease).await {
+            let answers = match session.call().tasks().settle_for_worker(settlements, ttl).await {
                 Ok(answers) => Ok(SettleResponses::of(answers)),
                 // The user has lost the right to this queue, and with it the leases.
                 Err(failure) if failure.kind == ErrorKind::Denied => Ok(SettleResponses {

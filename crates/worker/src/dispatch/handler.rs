@@ -228,6 +228,7 @@ impl<T, O: Clone> Handler<T, O> {
             bytes,
             is_in_doubt: is_adopted,
             is_late_ack: ending == RunOutcome::Done && (is_adopted || !subscription.holds(lease.token)),
+            has_waited: false,
         });
     }
 
@@ -370,6 +371,8 @@ impl<T, O: Clone> Handler<T, O> {
             }
         };
         let (batch, took) = subscription.answered(answers, now);
+        // The leader knows that these tasks no longer run alone, so others need not wait for their acks.
+        subscription.parked_leases().for_each(|lease| self.pool.settled(lease));
         if subscription.is_suspended() {
             self.pool.disconnected(id);
         } else if was_suspended && subscription.takes_credit() {

@@ -76,6 +76,8 @@ pub(super) struct PendingVerdict<O> {
     pub(super) is_in_doubt: bool,
     /// Whether it is an ack whose lease may be over. It counts only if the task has not been leased again.
     pub(super) is_late_ack: bool,
+    /// Whether it has been parked before.
+    pub(super) has_waited: bool,
 }
 
 /// A run that has not finished.
@@ -131,7 +133,15 @@ pub(super) struct Subscription<O> {
 
 impl<O> PendingVerdict<O> {
     pub(super) fn new(lease: LeaseKey, verdict: LeaseVerdict<O>) -> Self {
-        Self { lease, verdict, run: None, bytes: 0, is_in_doubt: false, is_late_ack: false }
+        Self {
+            lease,
+            verdict,
+            run: None,
+            bytes: 0,
+            is_in_doubt: false,
+            is_late_ack: false,
+            has_waited: false,
+        }
     }
 
     pub(super) fn ends_lease(&self) -> bool {
@@ -460,11 +470,14 @@ impl<O: Clone> Subscription<O> {
         let mut batch: Vec<_> = self.outbox.drain(..count).zip(answers).collect();
 
         let refused = batch.extract_if(.., |(_, answer)| *answer == SettleResponse::TryAgain);
-        self.parked.extend(refused.map(|(pending, _)| pending));
-        self.is_refused = !self.parked.is_empty();
-        if self.is_refused {
+        self.parked.extend(refused.map(|(pending, _)| PendingVerdict { has_waited: true, ..pending }));
+        if !self.parked.is_empty() {
             self.unpark_at = self.unpark_at.min(now + TRY_AGAIN_PAUSE);
         }
+
+        // Unparked verdicts can take several batches, and room for the first says nothing about the others.
+        let is_retrying = self.is_refused && self.outbox.iter().any(|pending| pending.has_waited);
+        self.is_refused = is_retrying || !self.parked.is_empty();
         self.late_acks -= batch.iter().filter(|(pending, _)| pending.is_late_ack).count();
 
         // The buffer is charged to a pool, so it must not keep the size of a burst.
@@ -473,6 +486,10 @@ impl<O: Clone> Subscription<O> {
             self.outbox.shrink_to(2 * needed);
         }
         (batch, now.since(self.sent_at))
+    }
+
+    pub(super) fn parked_leases(&self) -> impl Iterator<Item = LeaseKey> {
+        self.parked.iter().map(|pending| pending.lease)
     }
 
     pub(super) fn outbox_capacity(&self) -> usize {

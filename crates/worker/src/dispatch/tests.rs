@@ -191,6 +191,22 @@ fn an_outcome_that_found_no_room_does_not_hold_up_later_ones() {
 }
 
 #[test]
+fn no_task_is_taken_until_the_last_waiting_outcome_has_found_room() {
+    let mut host = Host::open(RULES);
+    host.deliver([task(10), task(20)]);
+    for run in [1, 2] {
+        let fills_a_batch =
+            FinishedRun { ending: RunOutcome::Done, run_micros: 10, outcome: (), bytes: 1 << 20 };
+        host.dispatcher.finished(RunId(run), fills_a_batch, host.now);
+        host.step().answer(Ok(SettleResponse::TryAgain));
+    }
+    host.at(1_000);
+
+    assert_matches!(host.answer(Ok(SettleResponse::Accepted)).asked[..], [LeaderRequest::Settle(_)]);
+    assert_matches!(host.answer(Ok(SettleResponse::Accepted)).asked[..], [LeaderRequest::Credit(_)]);
+}
+
+#[test]
 fn a_search_without_a_leader_sends_the_worker_on_sooner_if_no_queue_works() {
     let mut host = Host::open(RULES);
     let pattern = QueueName::new("mail/*").expect("a valid name");
@@ -352,6 +368,19 @@ fn p13_a_buffer_does_not_hide_that_the_tasks_of_one_slot_run_alone() {
     let mut last_attempts = [task(20), task(30)];
     last_attempts.iter_mut().for_each(|task| task.delivery.care = IsolationMode::Confirm);
     assert_eq!(host.deliver(last_attempts).asked, [settle(20, LeaseVerdict::Alone(true))]);
+}
+
+#[test]
+fn p13_a_last_attempt_does_not_spend_its_time_limit_behind_a_waiting_outcome() {
+    let mut host = Host::open(RULES);
+    let mut last_attempts = [task(10), task(20)];
+    last_attempts.iter_mut().for_each(|task| task.delivery.care = IsolationMode::Confirm);
+    let [first, second] = last_attempts;
+    host.deliver([first]).answer(Ok(SettleResponse::Accepted));
+    host.finish(1, RunOutcome::Done).answer(Ok(SettleResponse::TryAgain));
+
+    assert_eq!(host.deliver([second]).asked, [settle(20, LeaseVerdict::Alone(true))]);
+    assert_matches!(host.answer(Ok(SettleResponse::Accepted)).told[..], [Begin(RunId(2), ..)]);
 }
 
 #[test]

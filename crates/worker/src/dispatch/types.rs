@@ -126,7 +126,8 @@ pub enum SettleResponse {
     /// The task has ended.
     NotFound,
     /// The verdict was not stored, but the lease is still valid, so it must be retried. Otherwise the task would stay
-    /// leased forever, because the leader keeps renewing a connected worker's leases.
+    /// leased forever, because the leader keeps renewing a connected worker's leases. The task no longer counts as
+    /// running alone.
     TryAgain,
 }
 
