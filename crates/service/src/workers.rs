@@ -257,10 +257,10 @@ impl WorkerSession {
         let (ending, verdict_bytes) = match &verdict {
             LeaseVerdict::Ack => (RunOutcome::Done, 0),
             LeaseVerdict::AckWith { result } => (RunOutcome::Done, result.len()),
-            LeaseVerdict::AckThen { result, follow_ups } => {
-                let weights = follow_ups.iter().map(|one| one.task.weight() + size_of_val(one));
-                (RunOutcome::Done, result.len() + weights.sum::<usize>())
-            }
+            LeaseVerdict::AckThen { result, follow_ups } => (
+                RunOutcome::Done,
+                result.len() + follow_ups.iter().map(memory::follow_up_bytes).sum::<usize>(),
+            ),
             LeaseVerdict::Nack { reason, .. } | LeaseVerdict::NackDead { reason } => {
                 (RunOutcome::NotDone, reason.len())
             }

@@ -9,6 +9,8 @@
 //!   can make room. Their task is released.
 //! - Each attempt to store follow-ups counts toward the push rate.
 
+use std::collections::BTreeSet;
+
 use z4_access::Verb;
 use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_tasks::outcome::{CommandRefusal, SettleResult};
@@ -36,7 +38,8 @@ impl TaskApi<'_> {
     /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
     /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
     pub async fn settle(self, settlements: Vec<Settlement>) -> Result<PerTaskResults<SettleResult>, Failure> {
-        self.check_settlements(&settlements).await?;
+        self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
+        settlements.iter().try_for_each(|settlement| valid(settlement.check()))?;
         let session = self.0.session;
         session
             .count_results(settlements.iter().map(|settlement| result_bytes(&settlement.verdict)).sum())?;
@@ -53,18 +56,25 @@ impl TaskApi<'_> {
         settlements: Vec<Settlement>,
         ttl: DurationMs,
     ) -> Result<WorkerSettlements, Failure> {
-        self.check_settlements(&settlements).await?;
+        let denied = self.denied_tasks(&settlements).await?;
         let session = self.0.session;
         let leases = Vec::from_iter(settlements.iter().map(|settlement| (settlement.id, settlement.token)));
 
         let mut admitted = Vec::with_capacity(settlements.len());
-        let (mut over_quota, mut exceeded_quota) = (Vec::new(), None);
+        let (mut refused, mut exceeded_quota) = (Vec::new(), None);
         for (at, settlement) in settlements.into_iter().enumerate() {
+            let (id, token) = leases[at];
+            if denied.contains(&id) {
+                refused.push((at, CommandRefusal::LeaseLost { id, token }));
+                continue;
+            }
+            valid(settlement.check())?;
+
             let counted = session.count_results(result_bytes(&settlement.verdict));
             match counted.and_then(|()| session.admit_settlement(settlement, OverQuota::Wait)) {
                 Ok(one) => admitted.push(one),
                 Err(failure) if failure.kind == ErrorKind::Overloaded => {
-                    over_quota.push(at);
+                    refused.push((at, CommandRefusal::NoRoomForResult(id)));
                     exceeded_quota = Some(failure);
                 }
                 Err(failure) => return Err(failure),
@@ -72,8 +82,8 @@ impl TaskApi<'_> {
         }
 
         let mut answers = self.propose_settlements(admitted).await?;
-        for at in over_quota {
-            answers.insert(at, Err(CommandRefusal::NoRoomForResult(leases[at].0)));
+        for (at, refusal) in refused {
+            answers.insert(at, Err(refusal));
         }
         for (at, id) in self.keep_waiting_leases(&leases, &answers, ttl).await {
             answers[at] = Err(CommandRefusal::NotFound(id));
@@ -118,9 +128,30 @@ impl TaskApi<'_> {
             .collect()
     }
 
-    async fn check_settlements(self, settlements: &[Settlement]) -> Result<(), Failure> {
-        self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
-        settlements.iter().try_for_each(|settlement| valid(settlement.check()))
+    /// Returns the tasks that the caller may not settle, such as those of a deleted queue. They must not cost the other
+    /// tasks their outcomes.
+    async fn denied_tasks(self, settlements: &[Settlement]) -> Result<BTreeSet<TaskId>, Failure> {
+        let mut denied = BTreeSet::new();
+        if self.may_settle(settlements).await? {
+            return Ok(denied);
+        }
+        for settlement in settlements {
+            if !self.may_settle(std::slice::from_ref(settlement)).await? {
+                denied.insert(settlement.id);
+            }
+        }
+        Ok(denied)
+    }
+
+    async fn may_settle(self, settlements: &[Settlement]) -> Result<bool, Failure> {
+        match self
+            .0
+            .authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id))
+            .await
+        {
+            Err(failure) if failure.kind == ErrorKind::Denied => Ok(false),
+            authorized => authorized.map(|()| true),
+        }
     }
 
     /// Proposes settlements. If one comes with a refusal, that is its answer once it has taken effect.

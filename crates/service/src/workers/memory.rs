@@ -10,8 +10,9 @@
 //! Sources: ADR-0078.
 
 use z4_host::{ClaimPurpose, PoolClaim, PoolPermit, ResourcePool};
-use z4_types::Failure;
+use z4_tasks::command::FollowUp;
 use z4_types::limits::PROGRESS_BYTES_MAX;
+use z4_types::{Failure, TaskId};
 use z4_worker::dispatch::DispatchFootprint;
 
 // Estimates that include the overhead of maps and futures. `cargo xtask e2e resources` checks them.
@@ -21,6 +22,8 @@ pub(super) const SUBSCRIPTION_BYTES: usize = 6 << 10;
 pub(super) const NAME_BYTES: usize = 320;
 const TASK_BYTES: usize = 1 << 10;
 const VERDICT_BYTES: usize = 256;
+/// What even the shortest string takes from the allocator.
+const ALLOCATION_BYTES: usize = 16;
 /// An adopted run is extended at once, so it also needs room for verdicts.
 pub(super) const ADOPTED_RUN_BYTES: usize = TASK_BYTES + 2 * VERDICT_BYTES;
 
@@ -98,6 +101,15 @@ impl WorkerMemory {
     }
 }
 
+/// Estimates the memory of a decoded follow-up. With many short labels, that is several times its size on the wire.
+pub(super) fn follow_up_bytes(follow_up: &FollowUp) -> usize {
+    let FollowUp { queue, task } = follow_up;
+    let labels =
+        task.metadata.capacity() * size_of::<(String, String)>() + task.metadata.len() * 2 * ALLOCATION_BYTES;
+    let names = queue.as_str().len() + task.group.as_ref().map_or(0, String::len);
+    size_of::<FollowUp>() + task.weight() + labels + names + task.after.capacity() * size_of::<TaskId>()
+}
+
 /// Keeps some slack, so that a steady stream rarely changes the pool.
 fn resize(permit: &mut PoolPermit, bytes: usize) {
     let held = permit.amount();
@@ -113,6 +125,14 @@ mod tests {
     use z4_host::PoolKind;
 
     use super::*;
+
+    #[test]
+    fn a_follow_up_pays_for_the_memory_of_short_labels() {
+        let metadata = vec![("a".to_owned(), String::new()); 64];
+        let task = z4_tasks::command::NewTask { metadata, ..Default::default() };
+        let queue = z4_types::QueueName::new("mail").expect("is valid");
+        assert!(follow_up_bytes(&FollowUp { queue, task }) > 64 * size_of::<(String, String)>());
+    }
 
     #[test]
     fn tickets_are_refused_before_connected_workers_run_out_of_room() {
