@@ -238,7 +238,7 @@ async fn full_disk(run: &ScenarioContext) {
     disk.set_capacity(None);
 }
 
-/// Leaves every host less than half of its disk reserve. The hosts can still write, but refuse new tasks and results.
+/// Fills every disk until over half of its reserve is used. Hosts can still write, but reject new tasks and results.
 pub(crate) async fn spend_reserves_during(run: &ScenarioContext, shortage: impl Future<Output = ()>) {
     let disks = Vec::from_iter(run.cluster.servers().iter().map(|server| server.disk.borrow().clone()));
     run.monitor.set_outage(true);

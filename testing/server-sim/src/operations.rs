@@ -123,7 +123,7 @@ async fn busy_fleet(run: &ScenarioContext, rich_ack: LeaseVerdict) -> WorkerFlee
     fleet
 }
 
-/// Waits for longer than any time limit, with a fault in the middle.
+/// Lets enough simulated time pass for time limits to expire, and usually injects a fault along the way.
 async fn disturb_waiting_acks(run: &ScenarioContext, fleet: &WorkerFleet) {
     sleep(millis(10_000..20_000)).await;
     match below(4) {

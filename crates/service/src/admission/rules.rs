@@ -58,7 +58,7 @@ impl Session {
         }
     }
 
-    /// Returns whether a result and follow-ups fit within the hard limits, judging only by the latest measurements.
+    /// Returns whether a result and follow-ups fit within the hard limits, ignoring writes not yet measured.
     pub(super) fn has_measured_room<'t>(
         &self,
         result_bytes: usize,

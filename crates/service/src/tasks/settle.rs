@@ -1,12 +1,12 @@
 //! Ends and extends leases.
 //!
-//! A full disk or a quota can keep an ack's result or follow-ups from being stored for a while. A caller of `settle`
-//! is told so, and decides what to do. On a `Work` stream the handler has already returned, so the ack waits instead:
+//! An ack's result or follow-ups can be rejected temporarily, because a disk is full or a quota is exceeded. `settle`
+//! reports that to its caller. On a `Work` stream the handler has already returned, so the ack waits instead:
 //! the dispatcher repeats it, and we keep its lease and its time limit from ending meanwhile (P4, P13).
 //!
 //! # Caveats
-//! - Follow-ups that exceed a quota of *stored* tasks or bytes never wait, because the worker may be the only one that
-//!   can make room. Their task is released.
+//! - Follow-ups don't wait if the *measured* storage has no room for them, because the worker may be the only one
+//!   that can make room. Their task is released.
 //! - Each attempt to store follow-ups counts toward the push rate.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ use crate::rpc::outcome;
 /// After each attempt to store a waiting ack, its time limit lasts at least this long.
 const RETRY_WINDOW_MIN: DurationMs = DurationMs::from_secs(10);
 
-/// The answers to the settlements of a `Work` stream.
+/// The results of settling a batch from a `Work` stream.
 pub(crate) struct WorkerSettlements {
     /// An ack that has to wait is refused with `NoRoomForResult`.
     pub(crate) answers: PerTaskResults<SettleResult>,
@@ -128,8 +128,8 @@ impl TaskApi<'_> {
             .collect()
     }
 
-    /// Returns the tasks that the caller may not settle, such as those of a deleted queue. They must not cost the other
-    /// tasks their outcomes.
+    /// Returns the tasks that the caller may not settle, such as those of a deleted queue. We reject these
+    /// individually, so that the rest of the batch is still stored.
     async fn denied_tasks(self, settlements: &[Settlement]) -> Result<BTreeSet<TaskId>, Failure> {
         let mut denied = BTreeSet::new();
         if self.may_settle(settlements).await? {

@@ -459,7 +459,7 @@ impl<O: Clone> Subscription<O> {
     }
 
     /// Handles the leader's answers to a batch. Returns each verdict with its answer, and the round-trip time.
-    /// Verdicts that need a retry are parked, and are not returned.
+    /// Verdicts that need a retry are parked instead.
     pub(super) fn answered(
         &mut self,
         answers: Vec<SettleResponse>,

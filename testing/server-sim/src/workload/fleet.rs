@@ -40,7 +40,7 @@ pub(crate) struct WorkerFleet {
 /// What has really happened to each task. A task's payload is its index.
 struct AttemptOracle {
     tasks: RefCell<Vec<AttemptHistory>>,
-    /// How half of the successful handlers end. The others send a plain ack.
+    /// The ack for about half of the successful tasks. The rest get a plain ack.
     rich_ack: LeaseVerdict,
 }
 
@@ -66,7 +66,7 @@ struct AttemptHistory {
 }
 
 impl WorkerFleet {
-    /// Starts workers, some of whose successful handlers end with `rich_ack`.
+    /// Starts the workers. About half of the successful tasks are acknowledged with `rich_ack`.
     pub(crate) fn start(cluster: &Rc<Cluster>, rich_ack: LeaseVerdict) -> Self {
         let queues = [(); 2].map(|()| format!("{NEIGHBOUR}/fleet-{:x}", random() as u32));
         let names = queues.each_ref().map(String::as_str);
