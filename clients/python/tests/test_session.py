@@ -163,6 +163,14 @@ def test_large_outcomes_are_sent_in_several_requests() -> None:
     assert len(rig.step().finished) == 300
 
 
+def test_a_refused_ack_counts_as_a_failure() -> None:
+    rig = Rig()
+    rig.begin(1)
+    rig.finish(rig.take())
+    rig.hear(refused_acks=[1], confirmed=[1])
+    assert rig.consumer.counts == Counts(delivered=1, failed=1)
+
+
 def test_a_stopping_consumer_gives_up_15_seconds_after_its_last_function() -> None:
     rig = Rig()
     rig.begin(1)

@@ -100,9 +100,9 @@ class Consumer(ABC):
             counts.lost += 1
             if not run.stopped and not run.is_cancelled_here:
                 log.warning("task %s could not be settled, because its lease had ended", run.begin.task.id)
-        elif outcome == "ack":
+        elif outcome == "ack" and not run.is_ack_refused:
             counts.acked += 1
-        elif outcome == "nack":
+        elif outcome in ("ack", "nack"):
             counts.failed += 1
         else:
             counts.released += 1

@@ -157,6 +157,9 @@ class Session:
         for stop in reply.stop:
             if stop.run in self.runs:
                 self._stop(self.runs[stop.run], stop.reason)
+        for number in reply.refused_acks:
+            if number in self.runs:
+                self.runs[number].is_ack_refused = True
         for number in reply.confirmed:
             self._forget(number, is_confirmed=True)
         for number in reply.lost:

@@ -47,6 +47,8 @@ class Run(Attempt):
     #: Whether this process has cancelled it, so that the loss of its lease is no news.
     is_cancelled_here = False
     verdict: Optional[Verdict] = None
+    #: Whether the host has turned its ack into a failure, because its result or follow-ups were refused.
+    is_ack_refused = False
     #: Whether an ack has counted, once that is known. Only Celery's driver sets it.
     is_acked: Optional[bool] = None
     #: When it is given back, unless it has begun.
