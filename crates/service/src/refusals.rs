@@ -54,7 +54,7 @@ pub fn refused(why: &CommandRefusal) -> Failure {
         CommandRefusal::RequestReused { .. } => {
             Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why)
         }
-        CommandRefusal::BacklogFull { .. } => {
+        CommandRefusal::BacklogFull { .. } | CommandRefusal::FollowUpsBackedUp(_) => {
             Failure::new(ErrorKind::Overloaded, reason::QUEUE_FULL, why.to_string())
                 .with_retry_after(QUEUE_FULL_WAIT)
         }

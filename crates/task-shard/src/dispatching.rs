@@ -72,7 +72,7 @@ pub fn answer_of(settled: &Result<SettleResult, CommandRefusal>) -> SettleRespon
         Ok(_) => SettleResponse::Accepted,
         Err(CommandRefusal::FollowUpsRefused(_)) => SettleResponse::AckRefused,
         Err(CommandRefusal::NotFound(_)) => SettleResponse::NotFound,
-        Err(CommandRefusal::NoRoomForResult(_)) => SettleResponse::TryAgain,
+        Err(refusal) if refusal.is_lack_of_room() => SettleResponse::TryAgain,
         // After a quarantine's refusal the lease is still valid too, but the leader releases it.
         Err(_) => SettleResponse::LeaseLost,
     }

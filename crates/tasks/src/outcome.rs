@@ -639,6 +639,21 @@ pub enum CommandRefusal {
          or push it as a new task"
     )]
     IdTaken(TaskId),
+    /// The task's queue has reached its limit on pending follow-ups. Nothing was done, and the lease is still valid.
+    /// Needs cluster version 3.
+    #[error(
+        "task {0} cannot be acked yet, because too many follow-ups are waiting to leave its queue; make room in the \
+         queue that `z4t status` names, and repeat the ack"
+    )]
+    FollowUpsBackedUp(TaskId),
+}
+
+impl CommandRefusal {
+    /// Returns whether an ack was refused only until there is room for its result or follow-ups.
+    #[must_use]
+    pub fn is_lack_of_room(&self) -> bool {
+        matches!(self, Self::NoRoomForResult(_) | Self::FollowUpsBackedUp(_))
+    }
 }
 
 /// Why a task cannot share or take over the key of another task.

@@ -142,8 +142,8 @@ pub const LATE_AFTER: crate::DurationMs = crate::DurationMs::from_secs(60);
 pub const FOLLOW_UPS_MAX: usize = 1_000;
 /// Maximum total size of the follow-ups in one ack, in bytes.
 pub const FOLLOW_UP_BYTES_MAX: usize = 1 << 20;
-/// Maximum bytes of follow-ups that may be waiting to leave a queue. At this limit, an ack with follow-ups fails its
-/// attempt.
+/// Maximum bytes of follow-ups that may be waiting to leave a queue. At this limit, an ack with follow-ups has to
+/// wait.
 pub const OUTGOING_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of unfinished batches per queue.
 pub const BATCHES_PER_QUEUE_MAX: u64 = 10_000;

@@ -22,6 +22,7 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (3, "CommandRefusal::AfterForgotten"),
     (3, "CommandRefusal::BatchNotRejoinable"),
     (3, "CommandRefusal::IdTaken"),
+    (3, "CommandRefusal::FollowUpsBackedUp"),
     (3, "DependencyStatus::Forgotten"),
     (3, "WaitReason::GroupParked"),
     (3, "AttentionReason::Blocked"),

@@ -14,6 +14,7 @@ use crate::bucket::Bucket;
 use crate::codec::{RawReport, RawSettlement, RawVerdict};
 use crate::lifecycle::index::state_row;
 use crate::outcome::{CommandRefusal, SettleResult};
+use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, Texts, key};
 use crate::{AttemptOutcome, ReplicaFault, RowStore, TaskNotification};
 
@@ -67,6 +68,11 @@ impl Bucket {
         if !follow_ups.is_empty()
             && let Some(why) = self.refuse_follow_ups(store, id, &follow_ups)?
         {
+            // Backpressure is not the task's failure (P13). Hosts of 0.2.0 count it as one, and replicas must agree.
+            if matches!(why, StoredText::TooManyOutgoing) && self.version >= ClusterVersion::THIRD {
+                return Ok(Err(CommandRefusal::FollowUpsBackedUp(id)));
+            }
+
             // A late ack has no attempt that could fail.
             let reason = why.to_string();
             if state.phase() == TaskState::Leased {

@@ -31,7 +31,7 @@ pub(crate) enum StoredText<'a> {
     TooManyGroups(usize),
     /// The last error of a task that has arrived by a hand-over while this key was taken.
     KeyWasTaken(&'a str),
-    /// Why an ack with follow-ups has failed its attempt.
+    /// Why a batch cannot be opened. On cluster version 2, also why an ack with follow-ups has failed its attempt.
     TooManyOutgoing,
     /// Why an ack has failed whose follow-up names this batch.
     NotInBatch(TaskId),

@@ -46,6 +46,54 @@ fn a_shard_refuses_one_queue_too_many_and_its_other_queues_go_on() {
 }
 
 #[test]
+fn p13_an_ack_waits_without_a_failure_while_too_many_follow_ups_are_pending() {
+    let mut rows = MemoryStore::default();
+    let mut machine = TaskMachine::open(&rows).expect("an empty shard opens");
+    let mut run = |version, command: &Command| {
+        let mut entry = EntryBuilder::new(Millis(1_000)).with_version(version);
+        entry.push(command);
+        let outcome = machine.apply(&mut rows, &entry.finish()).expect("storage does not fail").remove(0);
+        (outcome, machine.totals())
+    };
+    let [source, target] = ["source", "target"].map(|name| QueueName::new(name).expect("a valid name"));
+    let push = Command::Create { queue: source.clone(), request: None, tasks: vec![NewTask::default()] };
+    let lease = Command::Lease {
+        queue: source,
+        consumer: String::new(),
+        owner: crate::LeaseOwner::NONE,
+        is_managed: false,
+        in_runs: false,
+        filter: Default::default(),
+        max: 1,
+        max_bytes: u64::MAX,
+        ttl: z4_types::DurationMs(1_000),
+    };
+    let task = NewTask { payload: vec![0; 1 << 20].into(), ..NewTask::default() };
+    let follow_ups = vec![crate::command::FollowUp { queue: target, task }];
+    let verdict = LeaseVerdict::AckThen { result: bytes::Bytes::new(), follow_ups };
+
+    // No leader hands the follow-ups over, as if their queue were full.
+    let mut next_ack = || {
+        run(ClusterVersion::SECOND, &push);
+        let (CommandOutcome::Leased(leased), totals) = run(ClusterVersion::SECOND, &lease) else {
+            panic!("a lease")
+        };
+        let (id, token) = (leased.picks[0].id, leased.picks[0].token);
+        let ack = Command::Settle(vec![Settlement::new(id, token, verdict.clone())]);
+        if totals.outgoing_bytes >= z4_types::limits::OUTGOING_BYTES_MAX {
+            return Some((id, ack));
+        }
+        run(ClusterVersion::SECOND, &ack);
+        None
+    };
+    let (id, ack) = (0..300).find_map(|_| next_ack()).expect("the limit is reached");
+    let (_, before) = run(ClusterVersion::THIRD, &Command::Advance { limit: 1 });
+
+    let refused = CommandOutcome::Settled(vec![Err(CommandRefusal::FollowUpsBackedUp(id))]);
+    assert_eq!(run(ClusterVersion::THIRD, &ack), (refused, before));
+}
+
+#[test]
 fn a_page_ends_early_when_its_bytes_are_in_metadata() {
     let mut rows = MemoryStore::default();
     let mut machine = TaskMachine::open(&rows).expect("an empty shard opens");
