@@ -31,7 +31,7 @@ use z4_types::{ClusterVersion, ErrorKind, Failure, Millis, QueueName, reason};
 use z4_worker::StopReason;
 use z4_worker::dispatch::{
     DispatchEffects, Dispatcher, FinishedRun, HandlerId, HandlerOptions, RetryCause, RunId, RunOutcome,
-    RunResumeInfo, SettleResponse, SubscriptionKey, WORKER_QUEUES_MAX, WorkerInstruction,
+    RunResumeInfo, SubscriptionKey, WORKER_QUEUES_MAX, WorkerInstruction,
 };
 
 use crate::consumers::ConsumerEvent;
@@ -42,7 +42,7 @@ use search_table::{MatchedQueues, SearchResult};
 pub use sources::QueueSources;
 use sources::share_queues;
 pub use subscriptions::ConsumeOptions;
-use subscriptions::{Event, Outcome, SettleResponses, Subscriptions};
+use subscriptions::{AckObstacle, Event, Outcome, SettleResponses, Subscriptions};
 
 /// While tasks of this size wait here, further ones stay with their leaders.
 const WAITING_BYTES_MAX: usize = 16 << 20;
@@ -54,6 +54,8 @@ const WARN_EVERY: z4_types::DurationMs = z4_types::DurationMs(60_000);
 const REFUSAL_PAUSE: z4_types::DurationMs = z4_types::DurationMs(1_000);
 /// How long we go on storing outcomes after the stream has ended.
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
+/// How long we keep the waiting acks of a worker that has said goodbye.
+const ORPHANED_ACK_WAIT: Duration = Duration::from_hours(1);
 
 /// A handler, as its worker describes it.
 #[derive(Debug, Clone)]
@@ -295,6 +297,28 @@ impl WorkerSession {
         self.warn(reason::FOLLOW_UPS_REFUSED, format!("an ack was not accepted, because {why}"));
     }
 
+    /// Returns whether all runs have finished, but some acks are waiting for room.
+    #[must_use]
+    pub fn is_waiting_for_room(&self) -> bool {
+        self.dispatcher.is_waiting_for_room()
+    }
+
+    /// Keeps repeating the waiting acks of a worker that has said goodbye, so that a deployment doesn't run their
+    /// tasks again. Gives up when this host stops or is cut off, or after an hour.
+    pub async fn store_orphaned_acks(&mut self) {
+        for id in self.handlers.keys() {
+            self.dispatcher.set_handler(*id, HandlerOptions::DRAINING);
+        }
+
+        // Unused credit can still fetch tasks. We have to accept them in order to give them back.
+        let service = self.session.service().clone();
+        let stored = timeout(ORPHANED_ACK_WAIT, self.until_settled(true));
+        tokio::select! {
+            _ = stored => {}
+            () = service.stopping() => {}
+        }
+    }
+
     /// Ends the stream. For a moment, it still stores outcomes and gives back the tasks that have not begun.
     pub async fn leave(mut self, how: DisconnectReason) {
         // A goodbye ends all leases, so it must not overtake their outcomes.
@@ -303,16 +327,21 @@ impl WorkerSession {
         }
 
         self.dispatcher.close();
-        let settled = poll_fn(|cx| {
-            while let Poll::Ready(next) = self.poll_next(cx, false) {
+        _ = timeout(LEAVE_WAIT, self.until_settled(false)).await;
+        self.subscriptions.depart(how);
+    }
+
+    /// Runs until all verdicts are answered or the session fails, and discards the instructions for the worker.
+    async fn until_settled(&mut self, takes_tasks: bool) {
+        poll_fn(|cx| {
+            while let Poll::Ready(next) = self.poll_next(cx, takes_tasks) {
                 if next.is_err() {
                     return Poll::Ready(());
                 }
             }
             if self.dispatcher.is_settled() { Poll::Ready(()) } else { Poll::Pending }
-        });
-        _ = timeout(LEAVE_WAIT, settled).await;
-        self.subscriptions.depart(how);
+        })
+        .await;
     }
 }
 
@@ -585,10 +614,16 @@ impl WorkerSession {
         }
 
         let trouble = "cannot store a result or follow-ups, and will try again";
-        if let Some(failure) = &answers.exceeded_quota {
-            self.warn(&failure.reason, format!("{trouble}: {failure}"));
-        } else if answers.each.contains(&SettleResponse::TryAgain) {
-            self.warn(reason::DISK_FULL, format!("{trouble}: the disk is full"));
+        match &answers.obstacle {
+            None => {}
+            Some(AckObstacle::Quota(failure)) => self.warn(&failure.reason, format!("{trouble}: {failure}")),
+            Some(AckObstacle::DiskFull) => {
+                self.warn(reason::DISK_FULL, format!("{trouble}: the disk is full"))
+            }
+            Some(AckObstacle::FollowUpsBackedUp) => {
+                let why = "too many follow-ups are waiting to leave the task's queue; see `z4t status`";
+                self.warn(reason::QUEUE_FULL, format!("{trouble}: {why}"));
+            }
         }
     }
 

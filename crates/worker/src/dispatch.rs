@@ -269,6 +269,15 @@ impl<T, O: Clone> Dispatcher<T, O> {
         self.handlers.values().flat_map(Handler::subscriptions).all(subscription::Subscription::is_settled)
     }
 
+    /// Returns whether all runs have finished, but some acks were answered with [`SettleResponse::TryAgain`] and are
+    /// still not stored.
+    #[must_use]
+    pub fn is_waiting_for_room(&self) -> bool {
+        let subscriptions = || self.handlers.values().flat_map(Handler::subscriptions);
+        subscriptions().all(|subscription| subscription.running.is_empty())
+            && subscriptions().any(subscription::Subscription::has_waiting_acks)
+    }
+
     /// Returns whether every handler is ready and reaches its leaders, and none has a task or an unanswered verdict, as
     /// of the last step.
     #[must_use]

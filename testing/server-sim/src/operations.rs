@@ -106,12 +106,12 @@ async fn acks_over_quota(run: &ScenarioContext) {
 }
 
 fn rich_ack(has_follow_ups: bool) -> LeaseVerdict {
-    let result = "done".into();
     if !has_follow_ups {
-        return LeaseVerdict::AckWith { result };
+        // A shorter result would not wait for a quota.
+        return LeaseVerdict::AckWith { result: vec![0; z4_types::limits::REASON_BYTES_MAX + 1].into() };
     }
     let follow_up = FollowUp { queue: queue(&format!("{NEIGHBOUR}/next")), task: NewTask::default() };
-    LeaseVerdict::AckThen { result, follow_ups: vec![follow_up; 80] }
+    LeaseVerdict::AckThen { result: "done".into(), follow_ups: vec![follow_up; 80] }
 }
 
 async fn busy_fleet(run: &ScenarioContext, rich_ack: LeaseVerdict) -> WorkerFleet {

@@ -1,20 +1,22 @@
 //! Ends and extends leases.
 //!
-//! An ack's result or follow-ups can be rejected temporarily, because a disk is full or a quota is exceeded. `settle`
-//! reports that to its caller. On a `Work` stream the handler has already returned, so the ack waits instead:
-//! the dispatcher repeats it, and we keep its lease and its time limit from ending meanwhile (P4, P13).
+//! An ack's result or follow-ups can be rejected temporarily, because a disk is full, a quota is exceeded, or too many
+//! follow-ups are pending. `settle` reports that to its caller. On a `Work` stream the handler has already returned, so
+//! the ack waits instead: the dispatcher repeats it, and we keep its lease and its time limit from ending (P4, P13).
 //!
 //! # Caveats
 //! - Follow-ups don't wait if the *measured* storage has no room for them, because the worker may be the only one
 //!   that can make room. Their task is released.
 //! - Each attempt to store follow-ups counts toward the push rate.
+//!
+//! Sources: ADR-0092.
 
 use std::collections::BTreeSet;
 
 use z4_access::Verb;
 use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_tasks::outcome::{CommandRefusal, SettleResult};
-use z4_types::limits::LEASE_MS_MIN;
+use z4_types::limits::{LEASE_MS_MIN, REASON_BYTES_MAX};
 use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, TaskId};
 
 use super::split::each;
@@ -28,7 +30,7 @@ const RETRY_WINDOW_MIN: DurationMs = DurationMs::from_secs(10);
 
 /// The results of settling a batch from a `Work` stream.
 pub(crate) struct WorkerSettlements {
-    /// An ack that has to wait is refused with `NoRoomForResult`.
+    /// An ack that has to wait is refused for [lack of room](CommandRefusal::is_lack_of_room).
     pub(crate) answers: PerTaskResults<SettleResult>,
     /// The quota that an ack is waiting for, if any.
     pub(crate) exceeded_quota: Option<Failure>,
@@ -42,7 +44,7 @@ impl TaskApi<'_> {
         settlements.iter().try_for_each(|settlement| valid(settlement.check()))?;
         let session = self.0.session;
         session
-            .count_results(settlements.iter().map(|settlement| result_bytes(&settlement.verdict)).sum())?;
+            .count_results(settlements.iter().map(|settlement| charged_bytes(&settlement.verdict)).sum())?;
 
         let admit = |settlement| session.admit_settlement(settlement, OverQuota::Release);
         let admitted = settlements.into_iter().map(admit).collect::<Result<_, _>>()?;
@@ -70,7 +72,7 @@ impl TaskApi<'_> {
             }
             valid(settlement.check())?;
 
-            let counted = session.count_results(result_bytes(&settlement.verdict));
+            let counted = session.count_results(charged_bytes(&settlement.verdict));
             match counted.and_then(|()| session.admit_settlement(settlement, OverQuota::Wait)) {
                 Ok(one) => admitted.push(one),
                 Err(failure) if failure.kind == ErrorKind::Overloaded => {
@@ -99,7 +101,7 @@ impl TaskApi<'_> {
         answers: &PerTaskResults<SettleResult>,
         ttl: DurationMs,
     ) -> Vec<(usize, TaskId)> {
-        let is_waiting = |at: &usize| matches!(answers[*at], Err(CommandRefusal::NoRoomForResult(_)));
+        let is_waiting = |at: &usize| answers[*at].as_ref().is_err_and(CommandRefusal::is_lack_of_room);
         let waiting = Vec::from_iter((0..answers.len()).filter(is_waiting));
         if waiting.is_empty() {
             return Vec::new();
@@ -174,9 +176,15 @@ impl TaskApi<'_> {
     }
 }
 
-fn result_bytes(verdict: &LeaseVerdict) -> usize {
+/// Returns how much of the storage quota a verdict's result needs. A result that is no longer than an error message is
+/// admitted like one. Otherwise a user far above the quota could not drain the backlog that takes up its space.
+fn charged_bytes(verdict: &LeaseVerdict) -> usize {
     match verdict {
-        LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. } => result.len(),
+        LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. }
+            if result.len() > REASON_BYTES_MAX =>
+        {
+            result.len()
+        }
         _ => 0,
     }
 }

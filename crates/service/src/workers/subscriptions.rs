@@ -16,7 +16,7 @@ use z4_tasks::TaskTypes;
 use z4_tasks::command::{AttemptReport, LeaseVerdict, Settlement};
 use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{CONSUMER_OUTBOX_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
-use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, QueueName};
+use z4_types::{DurationMs, Failure, LeaseToken, QueueName};
 use z4_worker::dispatch::{self, HandlerId, LeaderRequest, SettleResponse, SubscriptionKey};
 use z4_worker::{CreditGroup, LeaseKey, SubscriptionPriority};
 
@@ -64,8 +64,15 @@ pub(super) struct SettleResponses {
     pub(super) each: Vec<SettleResponse>,
     /// Why an ack does not count. The handler has returned by then, so only the worker's log can say it.
     pub(super) refused_follow_ups: Option<String>,
-    /// The quota that an ack is waiting for, if any.
-    pub(super) exceeded_quota: Option<Failure>,
+    /// What an ack is waiting for, if any has to wait.
+    pub(super) obstacle: Option<AckObstacle>,
+}
+
+/// Why an ack has to wait.
+pub(super) enum AckObstacle {
+    DiskFull,
+    FollowUpsBackedUp,
+    Quota(Failure),
 }
 
 impl SettleResponses {
@@ -74,10 +81,15 @@ impl SettleResponses {
             Err(CommandRefusal::FollowUpsRefused(why)) => Some(why.clone()),
             _ => None,
         });
+        let leaders_obstacle = answers.iter().find_map(|one| match one {
+            Err(CommandRefusal::NoRoomForResult(_)) => Some(AckObstacle::DiskFull),
+            Err(CommandRefusal::FollowUpsBackedUp(_)) => Some(AckObstacle::FollowUpsBackedUp),
+            _ => None,
+        });
         Self {
             each: answers.iter().map(z4_task_shard::answer_of).collect(),
             refused_follow_ups,
-            exceeded_quota,
+            obstacle: exceeded_quota.map(AckObstacle::Quota).or(leaders_obstacle),
         }
     }
 }
@@ -365,18 +377,8 @@ impl Subscriptions {
 
         let session = self.session.clone();
         self.settling.push(Box::pin(async move {
-            let count = settlements.len();
-            let answers = match session.call().tasks().settle_for_worker(settlements, ttl).await {
-                Ok(answers) => Ok(SettleResponses::of(answers)),
-                // The user has lost the right to this queue, and with it the leases.
-                Err(failure) if failure.kind == ErrorKind::Denied => Ok(SettleResponses {
-                    each: vec![SettleResponse::LeaseLost; count],
-                    refused_follow_ups: None,
-                    exceeded_quota: None,
-                }),
-                Err(failure) => Err(failure),
-            };
-            (key, answers)
+            let answers = session.call().tasks().settle_for_worker(settlements, ttl).await;
+            (key, answers.map(SettleResponses::of))
         }));
     }
 }

@@ -23,7 +23,7 @@ const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The shortest pause before a request is repeated. It can be short, because a request waits for a leader by itself.
 const RETRY_PAUSE: DurationMs = DurationMs(50);
-/// How long to wait before retrying verdicts that could not be stored because of a full disk or a quota.
+/// How long to wait before retrying verdicts that could not be stored for lack of room.
 const TRY_AGAIN_PAUSE: DurationMs = DurationMs(1_000);
 /// Leases are looked through at most so often, however many there are.
 const SWEEP_PAUSE: DurationMs = DurationMs(20);
@@ -512,6 +512,10 @@ impl<O: Clone> Subscription<O> {
 
     pub(super) fn is_settled(&self) -> bool {
         self.outbox.is_empty() && self.parked.is_empty()
+    }
+
+    pub(super) fn has_waiting_acks(&self) -> bool {
+        self.outbox.iter().chain(&self.parked).any(|pending| pending.has_waited)
     }
 
     /// Returns whether the leader has yet to hear that a task is not alone.

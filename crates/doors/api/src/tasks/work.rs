@@ -129,6 +129,12 @@ async fn serve(
         Err(end) => end,
     };
     drop(stream.unsent);
+    if how == DisconnectReason::Goodbye && stream.worker.is_waiting_for_room() {
+        // The worker can exit now, and no longer counts as a connection or as a member of its fleet.
+        drop((requests, replies, stream.link, stream.member));
+        stream.worker.store_orphaned_acks().await;
+        return stream.worker.leave(how).await;
+    }
     tokio::join!(stream.worker.leave(how), fail(failure));
 }
 

@@ -14,6 +14,8 @@ use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::{DoorContext, TestHosts};
 use z4_types::{BucketId, ErrorKind};
 
+mod waiting_acks;
+
 struct Secured {
     hosts: TestHosts,
     admin: Client,

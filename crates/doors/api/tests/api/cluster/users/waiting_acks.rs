@@ -1,0 +1,89 @@
+//! Acks that wait for room. A storage quota of one byte stands in for everything that can make them wait.
+
+use v1::work_reply::Begin;
+use v1::work_request::Handler;
+
+use super::*;
+use crate::door::work::{Work, ack, handler};
+
+const LARGE_RESULT: usize = 2_000;
+
+impl Secured {
+    async fn limit_storage(&self, bytes: u64) {
+        let quota = Quota { bytes, ..Quota::default() };
+        self.change(AccessCommand::SetQuota { user: "ann".into(), quota }).await;
+    }
+
+    /// Opens a stream for Ann, who has no room for anything.
+    async fn worker_over_quota(&self, handler: Handler) -> Work {
+        let token = self.add_ann(&["consumer", "producer"]).await;
+        self.limit_storage(1).await;
+
+        let host = &self.hosts[0];
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", host.address()));
+        let channel = z4_proto::gather::secured_channel(&endpoint.expect("an address"), &host.client_tls());
+        Work::open(channel, Some(&token), vec![handler], &[]).await
+    }
+
+    /// Waits until a task has succeeded, and checks that it ran only once.
+    async fn assert_succeeds_once(&self, id: TaskId) {
+        let is_done = |task: &z4_client::StoredTask| task.state == v1::TaskState::Done;
+        let done = until("it is done", async || self.admin.get(id).await.ok().filter(is_done)).await;
+        assert_eq!((done.deliveries, done.failures), (1, 0));
+    }
+}
+
+async fn send_waiting_ack(work: &mut Work, begin: &Begin) {
+    work.say(ack(begin, LARGE_RESULT)).await;
+    let warning = work.until(|reply| reply.warnings.pop()).await;
+    assert!(warning.contains("will try again") && warning.contains("quota"), "{warning}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_ack_outlives_the_goodbye_of_its_worker() {
+    let cluster = Secured::start(1).await;
+    let id = cluster.push("mail/a").await;
+    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+    send_waiting_ack(&mut work, &begin).await;
+
+    work.say(v1::WorkRequest { goodbye: true, ..Default::default() }).await;
+    work.end().await.expect("ends well");
+
+    // The worker left with unused credit, which must not keep a new task from others.
+    let later = cluster.push("mail/a").await;
+    let leased = cluster.admin.lease(LeaseOptions { wait: TIMEOUT / 4, ..LeaseOptions::one("mail/a") }).await;
+    assert_eq!(leased.expect("is leased")[0].id, later);
+
+    cluster.limit_storage(0).await;
+    cluster.assert_succeeds_once(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_result_passes_a_waiting_ack() {
+    let cluster = Secured::start(1).await;
+    let ids = [cluster.push("mail/a").await, cluster.push("mail/a").await];
+    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
+    let begins = work.until(|reply| (reply.begin.len() == 2).then(|| reply.begin.clone())).await;
+    send_waiting_ack(&mut work, &begins[0]).await;
+
+    work.say(ack(&begins[1], z4_types::limits::REASON_BYTES_MAX)).await;
+    assert_eq!(work.until(|reply| reply.confirmed.pop()).await, begins[1].run);
+
+    cluster.limit_storage(0).await;
+    for id in ids {
+        cluster.assert_succeeds_once(id).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_ack_ends_with_its_task() {
+    let cluster = Secured::start(1).await;
+    let id = cluster.push("mail/a").await;
+    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+    send_waiting_ack(&mut work, &begin).await;
+
+    assert!(cluster.admin.cancel(&[id]).await.expect("is answered")[0].is_ok());
+    assert_eq!(work.until(|reply| reply.lost.pop()).await, begin.run);
+}
