@@ -139,8 +139,9 @@ func (w *worker) greeting() (request wire.Request) {
 	w.isStreaming = true
 	open := wire.Open{ID: w.id, Epoch: w.epoch, Machine: machine, Process: uint64(os.Getpid())}
 	for _, run := range w.runs {
-		// The new host will not know the consumer. It gives back the tasks that we do not name.
-		if w.consumers[run.Handler] == nil {
+		// The new host gives back the tasks that we do not name. An ack can still count after its consumer has ended.
+		isAck := run.outcome != nil && run.outcome.Verdict == wire.Ack
+		if w.consumers[run.Handler] == nil && !isAck {
 			w.forget(run)
 			continue
 		}

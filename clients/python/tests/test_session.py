@@ -185,6 +185,23 @@ def test_a_stopping_consumer_gives_up_15_seconds_after_its_last_function() -> No
     assert (rig.session.consumers, rig.consumer.counts) == ({}, Counts(delivered=1, unsettled=1))
 
 
+def test_the_next_host_gets_the_ack_of_a_consumer_that_has_given_up() -> None:
+    rig = Rig()
+    rig.session.add([Passive(rules("other"), Slots(1, rules("other").total, lambda: None))], rig.now)
+    rig.begin(1)
+    rig.finish(rig.take())
+    rig.session.drain(rig.consumer, rig.now)
+    rig.step()
+    rig.step(15)
+    assert rig.consumer.counts.unsettled == 1
+
+    sent = next(rig.session.opening(rig.now))
+    assert ([run.run for run in sent.open.runs], [each.run for each in sent.finished]) == ([1], [1])
+
+    rig.session.replied(pb.WorkReply(confirmed=[1]), rig.now)
+    assert not next(rig.session.opening(rig.now)).open.runs
+
+
 @pytest.mark.parametrize("runs", [(), (1,)])
 def test_only_idle_workers_spread_out(runs: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("random.random", lambda: 0.5)

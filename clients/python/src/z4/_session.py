@@ -7,7 +7,7 @@ A session has no threads and no network. `_worker` tells it what has happened, c
 Runs are passed on only in `step`, so a stop that has come together with its run is seen first.
 
 Invariants:
-- Each run gets at most one verdict, and is kept until the host has answered it or its consumer gives up.
+- Each run gets at most one verdict, and is kept until the host has answered it. Only an ack outlives its consumer.
 - Once a function has begun, its task is given back only if it says so, or still runs at the end of the drain timeout.
 """
 
@@ -71,6 +71,8 @@ class Session:
         self._active: Set[Consumer] = set()
         #: The consumers that only wait for the host to end them, and until when.
         self._parting: Dict[int, Tuple[Consumer, float]] = {}
+        #: The unconfirmed acks of consumers that have given up. They may still count, so each new host gets them too.
+        self._leftover_acks: Dict[int, Run] = {}
 
         # What the host has not been told yet.
         self._changed: Set[Consumer] = set()
@@ -211,6 +213,7 @@ class Session:
             consumer.tell(run, _REASONS.get(reason, LEASE_LOST))
 
     def _forget(self, number: int, is_confirmed: bool) -> None:
+        self._leftover_acks.pop(number, None)
         run = self.runs.pop(number, None)
         if run:
             self._reports.discard(run)
@@ -316,6 +319,8 @@ class Session:
     def _give_up(self, consumer: Consumer) -> None:
         for run in self._runs_of(consumer):
             del self.runs[run.number]
+            if run.verdict is not None and run.verdict.HasField("ack"):
+                self._leftover_acks[run.number] = run
             self._reports.discard(run)
             consumer.count(run, is_confirmed=None)
         if consumer.counts.unsettled:
@@ -342,7 +347,7 @@ class Session:
         self._epoch += 1
         machine = socket.gethostname().encode(errors="replace")[:255].decode(errors="ignore")
         opening = pb.WorkRequest.Open(id=self._id, epoch=self._epoch, machine=machine, process=os.getpid())
-        runs = self.runs.values()
+        runs = [*self.runs.values(), *self._leftover_acks.values()]
         for run in runs:
             opening.runs.add(run=run.number, ticket=run.begin.ticket, stopped=run.stopped)
 

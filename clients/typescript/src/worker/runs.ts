@@ -153,8 +153,8 @@ export class Runs {
       run.isBegunSent = false;
       run.sentProgress = "";
 
-      // The new host will not know a handler that has ended. It gives back the tasks that we do not name.
-      if (this.#handlers.has(run.handler)) this.#unsent.add(run);
+      // The new host gives back the tasks that we do not name. An ack can still count after its handler has ended.
+      if (this.#handlers.has(run.handler) || run.outcome?.verdict === "ack") this.#unsent.add(run);
       else this.#forget(run);
     }
 
