@@ -51,7 +51,7 @@ pub(crate) static SETUP: Rpc<QueueName, (Millis, ResolvedQueueConfig)> =
         }))
     });
 
-static COUNTS: Rpc<QueueName, (Millis, QueueCounts)> =
+pub(crate) static COUNTS: Rpc<QueueName, (Millis, QueueCounts)> =
     Rpc::new("queues.counts", |context, queue| {
         Box::pin(context.read_queue(queue, |tasks, queue| {
             tasks.shard.counts(&ShardRowsRef(tasks.store), queue, tasks.now)

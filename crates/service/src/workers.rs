@@ -8,6 +8,7 @@
 //! - The stream, and noticing that it has fallen silent: the door.
 
 mod memory;
+mod outcome;
 mod search;
 pub(crate) mod search_table;
 mod sources;
@@ -20,7 +21,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use z4_access::{Resource, TargetKind, Verb};
@@ -37,12 +37,13 @@ use z4_worker::dispatch::{
 use crate::consumers::ConsumerEvent;
 use crate::session::Session;
 use memory::{ADOPTED_RUN_BYTES, HANDLER_BYTES, NAME_BYTES, SUBSCRIPTION_BYTES, WorkerMemory};
+use outcome::Outcome;
 use search::SearchResults;
 use search_table::{MatchedQueues, SearchResult};
 pub use sources::QueueSources;
 use sources::share_queues;
 pub use subscriptions::ConsumeOptions;
-use subscriptions::{AckObstacle, Event, Outcome, SettleResponses, Subscriptions};
+use subscriptions::{AckObstacle, Event, SettleResponses, Subscriptions};
 
 /// While tasks of this size wait here, further ones stay with their leaders.
 const WAITING_BYTES_MAX: usize = 16 << 20;
@@ -54,8 +55,10 @@ const WARN_EVERY: z4_types::DurationMs = z4_types::DurationMs(60_000);
 const REFUSAL_PAUSE: z4_types::DurationMs = z4_types::DurationMs(1_000);
 /// How long we go on storing outcomes after the stream has ended.
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
-/// How long we keep the waiting acks of a worker that has said goodbye.
+/// How long we keep the waiting acks of a worker that has gone.
 const ORPHANED_ACK_WAIT: Duration = Duration::from_hours(1);
+/// How long after we have shed an ack its worker has to send it again.
+const RESEND_AFTER: z4_types::DurationMs = z4_types::DurationMs(10_000);
 
 /// A handler, as its worker describes it.
 #[derive(Debug, Clone)]
@@ -89,6 +92,10 @@ pub struct WorkerSession {
     has_left_out_queues: bool,
     /// Why handlers cannot work, until the door has asked.
     failures: BTreeMap<HandlerId, Failure>,
+    /// Whether the worker has gone, and the session remains only for its waiting acks.
+    is_orphaned: bool,
+    /// When we first had to shed a waiting ack for lack of memory.
+    shed_at: Option<Millis>,
 
     /// The queues that match the patterns. `None` before the first search has ended.
     found: Option<BTreeSet<QueueName>>,
@@ -137,6 +144,8 @@ impl WorkerSession {
             has_new_patterns: false,
             has_left_out_queues: false,
             failures: BTreeMap::new(),
+            is_orphaned: false,
+            shed_at: None,
             found: None,
             search: None,
             awaiting_search: BTreeSet::new(),
@@ -247,9 +256,9 @@ impl WorkerSession {
     pub fn finished(
         &mut self,
         run: RunId,
-        mut verdict: LeaseVerdict,
+        verdict: LeaseVerdict,
         report: AttemptReport,
-        mut memory: Arc<dyn Send + Sync>,
+        memory: Arc<dyn Send + Sync>,
     ) -> Result<(), Failure> {
         if !self.dispatcher.has_run(run) {
             // A growing buffer doubles its capacity.
@@ -274,18 +283,11 @@ impl WorkerSession {
 
         let bytes = verdict_bytes + report_bytes;
 
-        // Such an ack may wait for minutes. The pool for requests is small, and later outcomes have to pass through it.
-        let may_wait = ending == RunOutcome::Done && verdict_bytes > 0;
-        if may_wait && let Some(permit) = self.memory.take_for_ack(bytes) {
-            detach_from_request(&mut verdict);
-            memory = Arc::new(permit);
-        }
-
         let finished = FinishedRun {
             ending,
             run_micros: report.run_micros,
             bytes,
-            outcome: Outcome { verdict, report, _memory: memory },
+            outcome: Outcome::new(verdict, report, memory),
         };
         self.dispatcher.finished(run, finished, self.now());
         Ok(())
@@ -297,17 +299,46 @@ impl WorkerSession {
         self.warn(reason::FOLLOW_UPS_REFUSED, format!("an ack was not accepted, because {why}"));
     }
 
-    /// Returns whether all runs have finished, but some acks are waiting for room.
-    #[must_use]
-    pub fn is_waiting_for_room(&self) -> bool {
-        self.dispatcher.is_waiting_for_room()
+    /// Ends the stream. For a moment, it still stores outcomes and gives back the tasks that have not begun. If the
+    /// worker has left acks behind that wait for room, this takes up to an hour.
+    pub async fn leave(mut self, how: DisconnectReason) {
+        let keeps_acks = match how {
+            DisconnectReason::Goodbye => self.dispatcher.has_unstored_acks(),
+            // If a handler was running, the leader has to hear of the crash at once.
+            DisconnectReason::Broken => {
+                let has_all_outcomes =
+                    self.dispatcher.unfinished_runs().next().is_none() && self.shed_at.is_none();
+                has_all_outcomes && self.dispatcher.is_waiting_for_room()
+            }
+            _ => false,
+        };
+        if keeps_acks {
+            self.store_orphaned_acks().await;
+        }
+
+        // A goodbye ends all leases, so it must not overtake their outcomes.
+        if how != DisconnectReason::Goodbye {
+            self.subscriptions.depart(how);
+        }
+
+        self.dispatcher.close();
+        _ = timeout(LEAVE_WAIT, self.until_settled(false)).await;
+        self.subscriptions.depart(how);
     }
 
-    /// Keeps repeating the waiting acks of a worker that has said goodbye, so that a deployment doesn't run their
-    /// tasks again. Gives up when this host stops or is cut off, or after an hour.
-    pub async fn store_orphaned_acks(&mut self) {
-        for id in self.handlers.keys() {
-            self.dispatcher.set_handler(*id, HandlerOptions::DRAINING);
+    /// Repeats the waiting acks until they are stored, this host stops, or the worker has reconnected (ADR-0092).
+    async fn store_orphaned_acks(&mut self) {
+        self.is_orphaned = true;
+        self.subscriptions.releases_shed_acks = true;
+        for (id, handler) in &mut self.handlers {
+            handler.rules = HandlerOptions::DRAINING;
+            self.dispatcher.set_handler(*id, handler.rules);
+        }
+
+        // The goodbye would have released these.
+        for run in Vec::from_iter(self.dispatcher.unfinished_runs()) {
+            let release = LeaseVerdict::Release { delay: z4_types::DurationMs(0) };
+            self.finished(run, release, AttemptReport::default(), Arc::new(())).expect("the run is known");
         }
 
         // Unused credit can still fetch tasks. We have to accept them in order to give them back.
@@ -317,18 +348,6 @@ impl WorkerSession {
             _ = stored => {}
             () = service.stopping() => {}
         }
-    }
-
-    /// Ends the stream. For a moment, it still stores outcomes and gives back the tasks that have not begun.
-    pub async fn leave(mut self, how: DisconnectReason) {
-        // A goodbye ends all leases, so it must not overtake their outcomes.
-        if how != DisconnectReason::Goodbye {
-            self.subscriptions.depart(how);
-        }
-
-        self.dispatcher.close();
-        _ = timeout(LEAVE_WAIT, self.until_settled(false)).await;
-        self.subscriptions.depart(how);
     }
 
     /// Runs until all verdicts are answered or the session fails, and discards the instructions for the worker.
@@ -397,7 +416,7 @@ impl WorkerSession {
             while let Poll::Ready((key, event)) = self.subscriptions.poll_event(cx, &mut room) {
                 self.happened(key, event, now)?;
             }
-            self.check_leaders(now)?;
+            self.check_stream(now)?;
             if self.subscriptions.is_throttled() {
                 let text = "taking fewer tasks: the host's pool `stream_bytes` is low; raise its Z4_MEMORY";
                 self.warn(reason::HOST_FULL, text.to_owned());
@@ -488,6 +507,7 @@ impl WorkerSession {
                 }
                 let answers = answers.map_err(|failure| self.setback("cannot store outcomes", &failure));
                 self.dispatcher.answered(key, answers.map(|answers| answers.each), now);
+                self.keep_or_shed_waiting_acks(key, now);
             }
         }
 
@@ -495,6 +515,22 @@ impl WorkerSession {
             self.subscriptions.start_deliveries(key);
         }
         Ok(())
+    }
+
+    /// Moves waiting acks out of the pool for requests, which is small, and which all other calls have to pass through.
+    fn keep_or_shed_waiting_acks(&mut self, key: SubscriptionKey, now: Millis) {
+        self.dispatcher.visit_waiting_acks(key, |ack, bytes| {
+            if !ack.is_in_request() {
+                return;
+            }
+            match self.memory.take_for_ack(bytes) {
+                Some(permit) => ack.keep(permit),
+                None => {
+                    ack.shed();
+                    self.shed_at.get_or_insert(now);
+                }
+            }
+        });
     }
 
     /// Keeps a search going while there are patterns, and tells the dispatcher of new queues.
@@ -572,13 +608,28 @@ impl WorkerSession {
         self.found = Some(queues);
     }
 
-    /// Returns an error if this host may be the one that is cut off.
-    fn check_leaders(&mut self, now: Millis) -> Result<(), Failure> {
+    /// Returns an error if the worker needs a new stream, mostly because this host may be the one that is cut off.
+    fn check_stream(&mut self, now: Millis) -> Result<(), Failure> {
         if now < self.checked_at + CHECK_EVERY {
             return Ok(());
         }
         self.checked_at = now;
         self.reopen_after_upgrade(now);
+        if self.is_orphaned {
+            // We accepted these acks from a valid token. Its rotation is a normal part of a deployment.
+            if self.session.owner_of_revoked_token().is_some() {
+                self.session = self.session.service().session_of(self.session.name())?;
+                self.subscriptions.session = self.session.clone();
+            }
+
+            // No other host has them, so we wait out an outage. But a removed user will not come back.
+            return self.session.account().map(drop);
+        }
+        if self.shed_at.is_some_and(|at| at + RESEND_AFTER <= now) {
+            let what =
+                "this host has no memory for the acks that are waiting for room; send them on a new stream";
+            return Err(Failure::new(ErrorKind::Unavailable, reason::HOST_FULL, what));
+        }
 
         // The registry stands for the whole cluster, because a worker has queues in many shards.
         let is_isolated = || self.session.service().handle().router().is_isolated(z4_types::ShardId(0));
@@ -642,17 +693,6 @@ impl WorkerSession {
 
     fn now(&self) -> Millis {
         Millis(self.start.elapsed().as_millis() as u64)
-    }
-}
-
-/// Copies an ack's result and payloads. As slices, they would keep the whole buffer of their request alive.
-fn detach_from_request(verdict: &mut LeaseVerdict) {
-    let detach = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
-    if let LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. } = verdict {
-        detach(result);
-    }
-    if let LeaseVerdict::AckThen { follow_ups, .. } = verdict {
-        follow_ups.iter_mut().for_each(|follow_up| detach(&mut follow_up.task.payload));
     }
 }
 

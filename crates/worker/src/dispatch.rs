@@ -195,6 +195,15 @@ impl<T, O: Clone> Dispatcher<T, O> {
     ) {
         self.with(key.handler, |handler, effects| handler.answered(key.subscription, answers, now, effects));
     }
+
+    /// Visits the outcomes that wait for their retry after [`SettleResponse::TryAgain`], each with its size in bytes.
+    pub fn visit_waiting_acks(&mut self, key: SubscriptionKey, mut visit: impl FnMut(&mut O, usize)) {
+        self.with(key.handler, |handler, _| {
+            if let Some(subscription) = handler.subscriptions.get_mut(key.subscription) {
+                subscription.parked_outcomes().for_each(|(outcome, bytes)| visit(outcome, bytes));
+            }
+        });
+    }
 }
 
 impl<T, O: Clone> Dispatcher<T, O> {
@@ -269,13 +278,27 @@ impl<T, O: Clone> Dispatcher<T, O> {
         self.handlers.values().flat_map(Handler::subscriptions).all(subscription::Subscription::is_settled)
     }
 
-    /// Returns whether all runs have finished, but some acks were answered with [`SettleResponse::TryAgain`] and are
-    /// still not stored.
+    /// Returns whether some ack has yet to be stored.
+    #[must_use]
+    pub fn has_unstored_acks(&self) -> bool {
+        self.handlers
+            .values()
+            .flat_map(Handler::subscriptions)
+            .any(subscription::Subscription::has_unstored_acks)
+    }
+
+    /// Returns whether some ack has yet to be stored in a queue that currently refuses verdicts.
     #[must_use]
     pub fn is_waiting_for_room(&self) -> bool {
-        let subscriptions = || self.handlers.values().flat_map(Handler::subscriptions);
-        subscriptions().all(|subscription| subscription.running.is_empty())
-            && subscriptions().any(subscription::Subscription::has_waiting_acks)
+        self.handlers
+            .values()
+            .flat_map(Handler::subscriptions)
+            .any(subscription::Subscription::is_waiting_for_room)
+    }
+
+    /// Returns the runs whose outcome the worker has not reported yet.
+    pub fn unfinished_runs(&self) -> impl Iterator<Item = RunId> {
+        self.runs.ids()
     }
 
     /// Returns whether every handler is ready and reaches its leaders, and none has a task or an unanswered verdict, as

@@ -16,12 +16,14 @@ use std::collections::BTreeSet;
 use z4_access::Verb;
 use z4_tasks::command::{LeaseVerdict, Settlement};
 use z4_tasks::outcome::{CommandRefusal, SettleResult};
-use z4_types::limits::{LEASE_MS_MIN, REASON_BYTES_MAX};
+use z4_types::limits::{LEASE_MS_MIN, OUTGOING_BYTES_MAX, REASON_BYTES_MAX};
 use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, TaskId};
 
 use super::split::each;
 use super::{PerTaskResults, TaskApi};
 use crate::admission::{Admitted, OverQuota};
+use crate::ids::QUEUE_OF;
+use crate::queues::COUNTS;
 use crate::refusals::valid;
 use crate::rpc::outcome;
 
@@ -52,13 +54,17 @@ impl TaskApi<'_> {
     }
 
     /// Like [`Self::settle`], for a caller that repeats the acks that have to wait. `ttl` is the duration of its
-    /// leases, or zero for that of the queue.
+    /// leases, or zero for that of the queue. With `may_be_backed_up`, we first ask whether follow-ups can be stored.
+    /// The settlements at the positions `shed` only stand in for waiting acks, and are never proposed.
     pub(crate) async fn settle_for_worker(
         self,
         settlements: Vec<Settlement>,
+        shed: &BTreeSet<usize>,
         ttl: DurationMs,
+        may_be_backed_up: bool,
     ) -> Result<WorkerSettlements, Failure> {
         let denied = self.denied_tasks(&settlements).await?;
+        let is_backed_up = may_be_backed_up && self.are_follow_ups_backed_up(&settlements).await;
         let session = self.0.session;
         let leases = Vec::from_iter(settlements.iter().map(|settlement| (settlement.id, settlement.token)));
 
@@ -71,6 +77,14 @@ impl TaskApi<'_> {
                 continue;
             }
             valid(settlement.check())?;
+            if shed.contains(&at) {
+                refused.push((at, CommandRefusal::NoRoomForResult(id)));
+                continue;
+            }
+            if is_backed_up && has_follow_ups(&settlement) {
+                refused.push((at, CommandRefusal::FollowUpsBackedUp(id)));
+                continue;
+            }
 
             let counted = session.count_results(charged_bytes(&settlement.verdict));
             match counted.and_then(|()| session.admit_settlement(settlement, OverQuota::Wait)) {
@@ -91,6 +105,19 @@ impl TaskApi<'_> {
             answers[at] = Err(CommandRefusal::NotFound(id));
         }
         Ok(WorkerSettlements { answers, exceeded_quota })
+    }
+
+    /// Returns whether the state machine would refuse the follow-ups of these settlements, which are of one queue. To
+    /// find that out by proposing them would write them to every replica's log, and charge them to the user's quotas.
+    async fn are_follow_ups_backed_up(self, settlements: &[Settlement]) -> bool {
+        let Some(id) = settlements.iter().find(|each| has_follow_ups(each)).map(|each| each.id) else {
+            return false;
+        };
+
+        // If a read fails, the proposal will tell us.
+        let Ok(Some((queue, _))) = self.0.aside().ask(id.bucket(), &QUEUE_OF, id).await else { return false };
+        let counts = self.0.aside().ask(id.bucket(), &COUNTS, queue).await;
+        counts.is_ok_and(|(_, counts)| counts.stats.outgoing_bytes >= OUTGOING_BYTES_MAX)
     }
 
     /// Extends the leases and time limits of the acks that have to wait by `ttl`. Returns the positions and ids of
@@ -174,6 +201,10 @@ impl TaskApi<'_> {
         }
         Ok(answers)
     }
+}
+
+fn has_follow_ups(settlement: &Settlement) -> bool {
+    matches!(&settlement.verdict, LeaseVerdict::AckThen { follow_ups, .. } if !follow_ups.is_empty())
 }
 
 /// Returns how much of the storage quota a verdict's result needs. A result that is no longer than an error message is

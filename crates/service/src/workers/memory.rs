@@ -68,7 +68,7 @@ impl WorkerMemory {
         Ok(())
     }
 
-    /// Reserves memory for an ack's result and follow-ups, unless that would throttle the user's workers.
+    /// Reserves memory for a waiting ack's result and follow-ups, unless that would throttle the user's workers.
     pub(super) fn take_for_ack(&self, bytes: usize) -> Option<PoolPermit> {
         let (claim, (unthrottled_percent, _)) = (self.permit.claim(), TASK_LIMITS[0]);
         self.pool.has_room_within(claim, bytes, unthrottled_percent).then(|| {

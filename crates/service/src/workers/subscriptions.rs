@@ -3,23 +3,25 @@
 //! # Invariants
 //! - After a subscription has left or was opened again, nothing more is heard from its old consumer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
+use tokio::time::Instant;
 use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::TaskTypes;
-use z4_tasks::command::{AttemptReport, LeaseVerdict, Settlement};
+use z4_tasks::command::Settlement;
 use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{CONSUMER_OUTBOX_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
 use z4_types::{DurationMs, Failure, LeaseToken, QueueName};
 use z4_worker::dispatch::{self, HandlerId, LeaderRequest, SettleResponse, SubscriptionKey};
 use z4_worker::{CreditGroup, LeaseKey, SubscriptionPriority};
 
+use super::outcome::Outcome;
 use crate::consumers::{Consumer, ConsumerEvent, DeliveryStream, SubscribeRequest, release};
 use crate::session::Session;
 use crate::tasks::WorkerSettlements;
@@ -28,6 +30,8 @@ use crate::tasks::WorkerSettlements;
 const CREDIT_BYTES: u64 = 2 * CONSUMER_OUTBOX_BYTES_MAX as u64;
 /// Small tasks count as this many bytes, so that the memory pool is checked every few thousand tasks.
 const TASK_WEIGHT_MIN: usize = 8 << 10;
+/// How long after a backed-up ack we check for room before we propose follow-ups. That covers several of its retries.
+const BACKED_UP_FOR: Duration = Duration::from_secs(10);
 
 /// How the consumers of a handler are opened.
 #[derive(Debug, Clone, Default)]
@@ -38,14 +42,6 @@ pub struct ConsumeOptions {
     pub lease: DurationMs,
     /// The task types that the handler takes.
     pub types: TaskTypes,
-}
-
-/// How a run has ended.
-#[derive(Clone)]
-pub(super) struct Outcome {
-    pub(super) verdict: LeaseVerdict,
-    pub(super) report: AttemptReport,
-    pub(super) _memory: Arc<dyn Send + Sync>,
 }
 
 /// What has happened to a subscription.
@@ -76,21 +72,20 @@ pub(super) enum AckObstacle {
 }
 
 impl SettleResponses {
-    fn of(WorkerSettlements { answers, exceeded_quota }: WorkerSettlements) -> Self {
+    fn of(WorkerSettlements { answers, exceeded_quota }: WorkerSettlements, shed: &BTreeSet<usize>) -> Self {
         let refused_follow_ups = answers.iter().find_map(|one| match one {
             Err(CommandRefusal::FollowUpsRefused(why)) => Some(why.clone()),
             _ => None,
         });
-        let leaders_obstacle = answers.iter().find_map(|one| match one {
-            Err(CommandRefusal::NoRoomForResult(_)) => Some(AckObstacle::DiskFull),
+        let mut attempted = answers.iter().enumerate().filter(|(at, _)| !shed.contains(at));
+        let obstacle = attempted.find_map(|(_, one)| match one {
+            Err(CommandRefusal::NoRoomForResult(_)) => {
+                Some(exceeded_quota.clone().map_or(AckObstacle::DiskFull, AckObstacle::Quota))
+            }
             Err(CommandRefusal::FollowUpsBackedUp(_)) => Some(AckObstacle::FollowUpsBackedUp),
             _ => None,
         });
-        Self {
-            each: answers.iter().map(z4_task_shard::answer_of).collect(),
-            refused_follow_ups,
-            obstacle: exceeded_quota.map(AckObstacle::Quota).or(leaders_obstacle),
-        }
+        Self { each: answers.iter().map(z4_task_shard::answer_of).collect(), refused_follow_ups, obstacle }
     }
 }
 
@@ -119,7 +114,7 @@ type Call<T> = BoxFuture<'static, (SubscriptionKey, Result<T, Failure>)>;
 
 /// The consumers and calls of one worker.
 pub(super) struct Subscriptions {
-    session: Session,
+    pub(super) session: Session,
     id: String,
     origin: ConsumerOrigin,
     /// The epoch of the last consumer. That of the worker is in the upper half, so its next host always wins.
@@ -128,6 +123,10 @@ pub(super) struct Subscriptions {
     /// How many more tasks fit in memory. Excess tasks are released, so that other workers can run them.
     task_room: usize,
     owed_credit: BTreeMap<SubscriptionKey, OwedCredit>,
+    /// When an ack last had to wait because too many follow-ups were pending.
+    backed_up_at: Option<Instant>,
+    /// Whether the tasks of shed acks are released, because no worker is left to send those acks again.
+    pub(super) releases_shed_acks: bool,
 
     subscriptions: BTreeMap<SubscriptionKey, Subscription>,
     opening: FuturesUnordered<Abortable<Call<(Consumer, DeliveryStream)>>>,
@@ -145,6 +144,8 @@ impl Subscriptions {
             shortest_lease: None,
             task_room: 0,
             owed_credit: BTreeMap::new(),
+            backed_up_at: None,
+            releases_shed_acks: false,
             subscriptions: BTreeMap::new(),
             opening: FuturesUnordered::new(),
             settling: FuturesUnordered::new(),
@@ -248,10 +249,13 @@ impl Subscriptions {
             }
         }
 
-        match self.settling.poll_next_unpin(cx) {
-            Poll::Ready(Some((key, answers))) => Poll::Ready((key, Event::Answered(answers))),
-            _ => Poll::Pending,
+        let Poll::Ready(Some((key, answers))) = self.settling.poll_next_unpin(cx) else {
+            return Poll::Pending;
+        };
+        if let Ok(SettleResponses { obstacle: Some(AckObstacle::FollowUpsBackedUp), .. }) = answers {
+            self.backed_up_at = Some(Instant::now());
         }
+        Poll::Ready((key, Event::Answered(answers)))
     }
 
     fn open(
@@ -368,6 +372,11 @@ impl Subscriptions {
         verdicts: Vec<(LeaseKey, dispatch::LeaseVerdict<Outcome>)>,
         ttl: DurationMs,
     ) {
+        let awaits_resend = |at: &usize| {
+            matches!(&verdicts[*at].1, dispatch::LeaseVerdict::Outcome(outcome) if outcome.is_shed())
+                && !self.releases_shed_acks
+        };
+        let shed = BTreeSet::from_iter((0..verdicts.len()).filter(awaits_resend));
         let convert = |(lease, verdict)| {
             z4_task_shard::settlement_of(lease, verdict, ttl, |outcome: Outcome| {
                 (outcome.verdict, outcome.report)
@@ -375,10 +384,12 @@ impl Subscriptions {
         };
         let settlements: Vec<Settlement> = verdicts.into_iter().map(convert).collect();
 
+        let may_be_backed_up = self.backed_up_at.is_some_and(|at| at.elapsed() < BACKED_UP_FOR);
         let session = self.session.clone();
         self.settling.push(Box::pin(async move {
-            let answers = session.call().tasks().settle_for_worker(settlements, ttl).await;
-            (key, answers.map(SettleResponses::of))
+            let answers =
+                session.call().tasks().settle_for_worker(settlements, &shed, ttl, may_be_backed_up).await;
+            (key, answers.map(|answers| SettleResponses::of(answers, &shed)))
         }));
     }
 }

@@ -89,6 +89,10 @@ impl Runs {
         self.leases.get(&run).copied()
     }
 
+    pub(super) fn ids(&self) -> impl Iterator<Item = RunId> {
+        self.leases.keys().copied()
+    }
+
     pub(super) fn remove(&mut self, run: RunId) -> Option<(HandlerId, LeaseKey)> {
         self.leases.remove(&run)
     }

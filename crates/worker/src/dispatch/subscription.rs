@@ -492,6 +492,14 @@ impl<O: Clone> Subscription<O> {
         self.parked.iter().map(|pending| pending.lease)
     }
 
+    /// Returns the parked outcomes, each with its size.
+    pub(super) fn parked_outcomes(&mut self) -> impl Iterator<Item = (&mut O, usize)> {
+        self.parked.iter_mut().filter_map(|pending| match &mut pending.verdict {
+            LeaseVerdict::Outcome(outcome) => Some((outcome, pending.bytes)),
+            _ => None,
+        })
+    }
+
     pub(super) fn outbox_capacity(&self) -> usize {
         self.outbox.capacity() + self.parked.capacity()
     }
@@ -514,8 +522,13 @@ impl<O: Clone> Subscription<O> {
         self.outbox.is_empty() && self.parked.is_empty()
     }
 
-    pub(super) fn has_waiting_acks(&self) -> bool {
-        self.outbox.iter().chain(&self.parked).any(|pending| pending.has_waited)
+    pub(super) fn has_unstored_acks(&self) -> bool {
+        let is_ack = |pending: &PendingVerdict<O>| matches!(pending.run, Some((_, RunOutcome::Done)));
+        self.outbox.iter().chain(&self.parked).any(is_ack)
+    }
+
+    pub(super) fn is_waiting_for_room(&self) -> bool {
+        self.is_refused && self.has_unstored_acks()
     }
 
     /// Returns whether the leader has yet to hear that a task is not alone.

@@ -46,6 +46,8 @@ use crate::convert::pb_duration;
 
 /// An idle stream gets an empty reply so often. A worker leaves after four seconds of silence.
 const HEARTBEAT: Duration = Duration::from_millis(1_500);
+/// How long an ending stream stays open while its last outcomes are stored.
+const PARTING_WAIT: Duration = Duration::from_secs(1);
 /// A reply with this many bytes is full. With one large task more, it is still below the 4 MiB that clients take.
 const REPLY_BYTES_TARGET: usize = 1 << 20;
 /// While so many instructions wait for a client that does not read, we do not read its requests either.
@@ -129,13 +131,14 @@ async fn serve(
         Err(end) => end,
     };
     drop(stream.unsent);
-    if how == DisconnectReason::Goodbye && stream.worker.is_waiting_for_room() {
-        // The worker can exit now, and no longer counts as a connection or as a member of its fleet.
-        drop((requests, replies, stream.link, stream.member));
-        stream.worker.store_orphaned_acks().await;
-        return stream.worker.leave(how).await;
+
+    // Acks may wait for much longer than the worker should, and without counting as a connection or a fleet member.
+    let mut leaving = pin!(stream.worker.leave(how));
+    let (left, ()) = tokio::join!(timeout(PARTING_WAIT, &mut leaving), fail(failure));
+    drop((requests, replies, stream.link, stream.member));
+    if left.is_err() {
+        leaving.await;
     }
-    tokio::join!(stream.worker.leave(how), fail(failure));
 }
 
 impl Stream {

@@ -64,6 +64,13 @@ impl Work {
         tokio::time::timeout(z4_testkit::TIMEOUT, reading).await.expect("it comes")
     }
 
+    /// Stops sending without a goodbye, and waits until the host has ended the stream.
+    pub(crate) async fn break_off(self) {
+        let Self { requests, mut replies, .. } = self;
+        drop(requests);
+        while let Ok(Some(_)) = replies.message().await {}
+    }
+
     pub(crate) async fn end(mut self) -> Result<(), Status> {
         while self.replies.message().await?.is_some() {}
         Ok(())

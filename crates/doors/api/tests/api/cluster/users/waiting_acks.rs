@@ -2,6 +2,7 @@
 
 use v1::work_reply::Begin;
 use v1::work_request::Handler;
+use z4_host::PoolKind;
 
 use super::*;
 use crate::door::work::{Work, ack, handler};
@@ -18,11 +19,19 @@ impl Secured {
     async fn worker_over_quota(&self, handler: Handler) -> Work {
         let token = self.add_ann(&["consumer", "producer"]).await;
         self.limit_storage(1).await;
+        Work::open(self.channel(), Some(&token), vec![handler], &[]).await
+    }
 
+    fn channel(&self) -> tonic::transport::Channel {
         let host = &self.hosts[0];
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", host.address()));
-        let channel = z4_proto::gather::secured_channel(&endpoint.expect("an address"), &host.client_tls());
-        Work::open(channel, Some(&token), vec![handler], &[]).await
+        z4_proto::gather::secured_channel(&endpoint.expect("an address"), &host.client_tls())
+    }
+
+    async fn lease_next(&self) -> TaskId {
+        let leased =
+            self.admin.lease(LeaseOptions { wait: TIMEOUT / 4, ..LeaseOptions::one("mail/a") }).await;
+        leased.expect("is answered").first().expect("a task is due").id
     }
 
     /// Waits until a task has succeeded, and checks that it ran only once.
@@ -52,10 +61,95 @@ async fn a_waiting_ack_outlives_the_goodbye_of_its_worker() {
 
     // The worker left with unused credit, which must not keep a new task from others.
     let later = cluster.push("mail/a").await;
-    let leased = cluster.admin.lease(LeaseOptions { wait: TIMEOUT / 4, ..LeaseOptions::one("mail/a") }).await;
-    assert_eq!(leased.expect("is leased")[0].id, later);
+    assert_eq!(cluster.lease_next().await, later);
 
     cluster.limit_storage(0).await;
+    cluster.assert_succeeds_once(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_goodbye_keeps_its_own_ack_and_releases_an_unfinished_task() {
+    let cluster = Secured::start(1).await;
+    let [finished, unfinished] = [cluster.push("mail/a").await, cluster.push("mail/a").await];
+    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
+    let begins = work.until(|reply| (reply.begin.len() == 2).then(|| reply.begin.clone())).await;
+
+    work.say(v1::WorkRequest { goodbye: true, ..ack(&begins[0], LARGE_RESULT) }).await;
+    work.end().await.expect("ends well");
+    assert_eq!(cluster.lease_next().await, unfinished);
+
+    cluster.limit_storage(0).await;
+    cluster.assert_succeeds_once(finished).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_ack_outlives_a_broken_stream() {
+    let cluster = Secured::start(1).await;
+    let id = cluster.push("mail/a").await;
+    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+    send_waiting_ack(&mut work, &begin).await;
+
+    work.break_off().await;
+    cluster.limit_storage(0).await;
+    cluster.assert_succeeds_once(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_orphaned_ack_outlives_the_rotation_of_its_token() {
+    let cluster = Secured::start(1).await;
+    let id = cluster.push("mail/a").await;
+    cluster.add_ann(&["consumer"]).await;
+    cluster.limit_storage(1).await;
+    let (token, stored) = cluster.hosts[0].session().call().users().new_token();
+    let revocation = AccessCommand::RevokeToken { user: "ann".into(), id: stored.id() };
+    cluster.change(AccessCommand::AddToken { user: "ann".into(), token: stored }).await;
+
+    let mut work = Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[]).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+    work.say(v1::WorkRequest { goodbye: true, ..ack(&begin, LARGE_RESULT) }).await;
+    work.end().await.expect("ends well");
+
+    cluster.change(revocation).await;
+    cluster.limit_storage(0).await;
+    cluster.assert_succeeds_once(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_orphaned_ack_of_a_removed_user_does_not_keep_its_task() {
+    let cluster = Secured::start(1).await;
+    let id = cluster.push("mail/a").await;
+    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+    work.say(v1::WorkRequest { goodbye: true, ..ack(&begin, LARGE_RESULT) }).await;
+    work.end().await.expect("ends well");
+
+    cluster.change(AccessCommand::RemoveUser { name: "ann".into() }).await;
+    assert_eq!(cluster.lease_next().await, id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p18_a_waiting_ack_without_memory_frees_its_request_and_is_sent_again() {
+    let cluster = Secured::start(1).await;
+    let id = cluster.push("mail/a").await;
+    let token = cluster.add_ann(&["consumer"]).await;
+    cluster.limit_storage(1).await;
+    let mut first = Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[]).await;
+    let begin = first.until(|reply| reply.begin.pop()).await;
+
+    let service = cluster.hosts[0].session().service().clone();
+    let ann = service.login(&encrypted(), Some(token.as_bytes())).await.expect("logs in");
+    let pool = service.pool(PoolKind::StreamMemory);
+    let mut ballast = pool.nothing(ann.claim().to(z4_host::ClaimPurpose::Load));
+    ballast.force(pool.size() / 5 * 3);
+
+    send_waiting_ack(&mut first, &begin).await;
+    assert!(service.pool(PoolKind::Requests).used() < LARGE_RESULT);
+    cluster.limit_storage(0).await;
+    assert_eq!(first.end().await.expect_err("asks for a new stream").code(), tonic::Code::Unavailable);
+
+    let second = Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[&begin]).await;
+    second.say(ack(&begin, LARGE_RESULT)).await;
     cluster.assert_succeeds_once(id).await;
 }
 

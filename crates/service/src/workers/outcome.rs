@@ -1,0 +1,61 @@
+//! A run's outcome, and the memory that it takes until it is stored.
+//!
+//! An outcome is normally stored at once, so it stays in the buffer of its request. An ack that has to wait for room is
+//! either *kept* in the pool `stream_bytes`, or *shed* if that is low. The worker still has a shed ack, and sends it
+//! again on its next stream. Until then, we keep only its lease.
+//!
+//! Sources: ADR-0092.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use z4_host::PoolPermit;
+use z4_tasks::command::{AttemptReport, LeaseVerdict};
+use z4_types::DurationMs;
+
+/// How a run has ended.
+#[derive(Clone)]
+pub(super) struct Outcome {
+    pub(super) verdict: LeaseVerdict,
+    pub(super) report: AttemptReport,
+    memory: OutcomeMemory,
+}
+
+#[derive(Clone)]
+enum OutcomeMemory {
+    InRequest { _permit: Arc<dyn Send + Sync> },
+    Kept { _permit: Arc<PoolPermit> },
+    Shed,
+}
+
+impl Outcome {
+    pub(super) fn new(verdict: LeaseVerdict, report: AttemptReport, request: Arc<dyn Send + Sync>) -> Self {
+        Self { verdict, report, memory: OutcomeMemory::InRequest { _permit: request } }
+    }
+
+    pub(super) fn is_in_request(&self) -> bool {
+        matches!(self.memory, OutcomeMemory::InRequest { .. })
+    }
+
+    pub(super) fn is_shed(&self) -> bool {
+        matches!(self.memory, OutcomeMemory::Shed)
+    }
+
+    /// Copies the result and the payloads. As slices, they would keep the whole buffer of their request alive.
+    pub(super) fn keep(&mut self, permit: PoolPermit) {
+        let detach = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
+        if let LeaseVerdict::AckWith { result } | LeaseVerdict::AckThen { result, .. } = &mut self.verdict {
+            detach(result);
+        }
+        if let LeaseVerdict::AckThen { follow_ups, .. } = &mut self.verdict {
+            follow_ups.iter_mut().for_each(|follow_up| detach(&mut follow_up.task.payload));
+        }
+        self.memory = OutcomeMemory::Kept { _permit: Arc::new(permit) };
+    }
+
+    /// Frees the ack. What remains is a release, which is stored only if the worker has gone for good.
+    pub(super) fn shed(&mut self) {
+        let verdict = LeaseVerdict::Release { delay: DurationMs(0) };
+        *self = Self { verdict, report: AttemptReport::default(), memory: OutcomeMemory::Shed };
+    }
+}
