@@ -88,6 +88,25 @@ fn a_single_voter_does_not_lead_without_entries_that_a_learner_knows_to_be_commi
 
     // These entries were given up by a rescue.
     check(&[1], &[own, "2 end=1:9 commit=9"], "term 2, require 2:6, recovered");
+
+    // Neither further entries nor a higher commit index prove a loss on their own.
+    check(&[1], &[own, "2 end=2:9 commit=6"], "term 2, require 2:6, recovered");
+    check(&[1], &[own, "2 end=2:6 commit=9"], "term 2, require 2:6, recovered");
+
+    // A replica that is not a member proves nothing.
+    check(&[1], &[own, "3 end=2:9 commit=9"], "term 2, require 2:6, recovered");
+}
+
+#[test]
+fn a_single_voter_waits_while_a_learner_may_still_send_it_entries() {
+    let (id, own) = parse(&[1], "1 end=2:6 commit=6 learners=2 applied=6 doubt");
+    let (learner, report) = parse(&[1], "2 end=2:9 commit=9");
+    let mut others = LogReports::default();
+    let repeats_needed = (0..100).find(|_| {
+        others.add(learner, report.clone(), false);
+        RecoveryEvidence::new(id, &own, &others).rejoin().is_some()
+    });
+    assert_eq!(repeats_needed, Some(SAME_ANSWERS));
 }
 
 #[test]

@@ -372,6 +372,40 @@ fn a_takeover_commits_the_whole_log_in_a_much_later_term() {
 }
 
 #[test]
+fn the_committed_membership_includes_a_change_that_is_not_applied_yet() {
+    let mut node = open(1, 3, &[2]);
+    assert_eq!(node.committed_membership(), None, "there is nothing to apply");
+    assert!(node.take_over(None, &takeover()));
+    assert_eq!(node.committed_membership(), Some(Membership::single(1)));
+}
+
+#[test]
+fn an_idle_single_voter_continues_its_log_after_a_skip() {
+    let mut node = open(1, 1, &[]);
+    assert!(node.begin_skip(Index(9)));
+    assert_eq!(node.skip_target(), Some(Index(9)));
+    assert!(!node.begin_skip(Index(10)), "one skip is under way");
+
+    node.finish_skip();
+    assert_eq!((node.skip_target(), node.last()), (None, Index(9)));
+    assert_eq!(node.ready().and_then(|ready| ready.snapshot).map(|mark| mark.index), Some(Index(9)));
+}
+
+#[test]
+fn a_skip_is_refused_if_it_could_lose_entries() {
+    assert!(!open(1, 3, &[]).begin_skip(Index(9)), "there are other voters");
+    assert!(!open(1, 1, &[1]).begin_skip(Index(9)), "an entry is not applied");
+    assert!(!open(1, 1, &[]).begin_skip(Index(1)), "the log has reached that index");
+
+    let mut shard = Shard::new(1);
+    assert!(shard.elect(1, &[]));
+    shard.flush(1);
+    let leader = shard.node(1);
+    leader.applied(leader.last());
+    assert!(!leader.begin_skip(Index(9)), "it already leads");
+}
+
+#[test]
 fn the_log_is_left_alone_until_a_snapshot_is_installed() {
     let mut node = open(1, 3, &[]);
     let membership = Membership { learners: vec![1], ..Membership::single(2) };
