@@ -321,6 +321,11 @@ impl WorkerSession {
             self.subscriptions.depart(how);
         }
 
+        // The worker is about to send all its acks again, and they need the memory of our copies.
+        if how == DisconnectReason::Displaced && self.shed_at.is_some() {
+            return;
+        }
+
         self.dispatcher.close();
         _ = timeout(LEAVE_WAIT, self.until_settled(false)).await;
         self.subscriptions.depart(how);

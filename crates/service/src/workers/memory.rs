@@ -68,10 +68,11 @@ impl WorkerMemory {
         Ok(())
     }
 
-    /// Reserves memory for a waiting ack's result and follow-ups, unless that would throttle the user's workers.
+    /// Reserves memory for a waiting ack's result and follow-ups, unless that would leave the user's workers only a
+    /// few tasks each.
     pub(super) fn take_for_ack(&self, bytes: usize) -> Option<PoolPermit> {
-        let (claim, (unthrottled_percent, _)) = (self.permit.claim(), TASK_LIMITS[0]);
-        self.pool.has_room_within(claim, bytes, unthrottled_percent).then(|| {
+        let (claim, (percent, _)) = (self.permit.claim(), TASK_LIMITS[1]);
+        self.pool.has_room_within(claim, bytes, percent).then(|| {
             let mut permit = self.pool.nothing(claim);
             permit.force(bytes);
             permit

@@ -141,7 +141,7 @@ async fn p18_a_waiting_ack_without_memory_frees_its_request_and_is_sent_again() 
     let ann = service.login(&encrypted(), Some(token.as_bytes())).await.expect("logs in");
     let pool = service.pool(PoolKind::StreamMemory);
     let mut ballast = pool.nothing(ann.claim().to(z4_host::ClaimPurpose::Load));
-    ballast.force(pool.size() / 5 * 3);
+    ballast.force(pool.size() / 4 * 3);
 
     send_waiting_ack(&mut first, &begin).await;
     assert!(service.pool(PoolKind::Requests).used() < LARGE_RESULT);
