@@ -57,8 +57,10 @@ const REFUSAL_PAUSE: z4_types::DurationMs = z4_types::DurationMs(1_000);
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
 /// How long we keep the waiting acks of a worker that has gone.
 const ORPHANED_ACK_WAIT: Duration = Duration::from_hours(1);
-/// How long after we have shed an ack its worker has to send it again.
+/// How long after the latest shed ack its worker is asked to send its acks again, if we have memory for them by then.
 const RESEND_AFTER: z4_types::DurationMs = z4_types::DurationMs(10_000);
+/// The same if we still have no memory. The acks may be storable by now, but sending them delays all other outcomes.
+const BLIND_RESEND_AFTER: z4_types::DurationMs = z4_types::DurationMs(300_000);
 
 /// A handler, as its worker describes it.
 #[derive(Debug, Clone)]
@@ -92,9 +94,9 @@ pub struct WorkerSession {
     has_left_out_queues: bool,
     /// Why handlers cannot work, until the door has asked.
     failures: BTreeMap<HandlerId, Failure>,
-    /// Whether the worker has gone, and the session remains only for its waiting acks.
-    is_orphaned: bool,
-    /// When we first had to shed a waiting ack for lack of memory.
+    /// When the worker went away, if the session remains only for its waiting acks.
+    orphaned_at: Option<Millis>,
+    /// When we last had to shed a waiting ack for lack of memory.
     shed_at: Option<Millis>,
 
     /// The queues that match the patterns. `None` before the first search has ended.
@@ -144,7 +146,7 @@ impl WorkerSession {
             has_new_patterns: false,
             has_left_out_queues: false,
             failures: BTreeMap::new(),
-            is_orphaned: false,
+            orphaned_at: None,
             shed_at: None,
             found: None,
             search: None,
@@ -304,16 +306,12 @@ impl WorkerSession {
     pub async fn leave(mut self, how: DisconnectReason) {
         let keeps_acks = match how {
             DisconnectReason::Goodbye => self.dispatcher.has_unstored_acks(),
-            // If a handler was running, the leader has to hear of the crash at once.
-            DisconnectReason::Broken => {
-                let has_all_outcomes =
-                    self.dispatcher.unfinished_runs().next().is_none() && self.shed_at.is_none();
-                has_all_outcomes && self.dispatcher.is_waiting_for_room()
-            }
+            DisconnectReason::Broken => self.dispatcher.is_waiting_for_room(),
             _ => false,
         };
         if keeps_acks {
-            self.store_orphaned_acks().await;
+            self.store_orphaned_acks(how).await;
+            return self.subscriptions.depart(how);
         }
 
         // A goodbye ends all leases, so it must not overtake their outcomes.
@@ -332,18 +330,15 @@ impl WorkerSession {
     }
 
     /// Repeats the waiting acks until they are stored, this host stops, or the worker has reconnected (ADR-0092).
-    async fn store_orphaned_acks(&mut self) {
-        self.is_orphaned = true;
-        self.subscriptions.releases_shed_acks = true;
+    async fn store_orphaned_acks(&mut self, how: DisconnectReason) {
+        self.orphaned_at = Some(self.now());
         for (id, handler) in &mut self.handlers {
             handler.rules = HandlerOptions::DRAINING;
             self.dispatcher.set_handler(*id, handler.rules);
         }
 
-        // The goodbye would have released these.
-        for run in Vec::from_iter(self.dispatcher.unfinished_runs()) {
-            let release = LeaseVerdict::Release { delay: z4_types::DurationMs(0) };
-            self.finished(run, release, AttemptReport::default(), Arc::new(())).expect("the run is known");
+        if how == DisconnectReason::Goodbye {
+            self.end_unreported_runs(&LeaseVerdict::Release { delay: z4_types::DurationMs(0) });
         }
 
         // Unused credit can still fetch tasks. We have to accept them in order to give them back.
@@ -352,6 +347,15 @@ impl WorkerSession {
         tokio::select! {
             _ = stored => {}
             () = service.stopping() => {}
+        }
+    }
+
+    /// Ends the leases of the runs whose outcome we don't have, as the leader would if we closed the consumers.
+    fn end_unreported_runs(&mut self, verdict: &LeaseVerdict) {
+        self.subscriptions.releases_shed_acks = true;
+        for run in Vec::from_iter(self.dispatcher.unfinished_runs()) {
+            self.finished(run, verdict.clone(), AttemptReport::default(), Arc::new(()))
+                .expect("the run is known");
         }
     }
 
@@ -532,7 +536,7 @@ impl WorkerSession {
                 Some(permit) => ack.keep(permit),
                 None => {
                     ack.shed();
-                    self.shed_at.get_or_insert(now);
+                    self.shed_at = Some(now);
                 }
             }
         });
@@ -620,7 +624,12 @@ impl WorkerSession {
         }
         self.checked_at = now;
         self.reopen_after_upgrade(now);
-        if self.is_orphaned {
+        if let Some(orphaned_at) = self.orphaned_at {
+            // A worker can return to its tasks until their leases would have expired.
+            if orphaned_at + self.subscriptions.longest_lease.max(RESEND_AFTER) <= now {
+                self.end_unreported_runs(&LeaseVerdict::Lost);
+            }
+
             // We accepted these acks from a valid token. Its rotation is a normal part of a deployment.
             if self.session.owner_of_revoked_token().is_some() {
                 self.session = self.session.service().session_of(self.session.name())?;
@@ -630,9 +639,10 @@ impl WorkerSession {
             // No other host has them, so we wait out an outage. But a removed user will not come back.
             return self.session.account().map(drop);
         }
-        if self.shed_at.is_some_and(|at| at + RESEND_AFTER <= now) {
+        let resend_after = || if self.memory.is_ample() { RESEND_AFTER } else { BLIND_RESEND_AFTER };
+        if self.shed_at.is_some_and(|at| at + resend_after() <= now) {
             let what =
-                "this host has no memory for the acks that are waiting for room; send them on a new stream";
+                "this host had no memory for some acks that were waiting for room; send them on a new stream";
             return Err(Failure::new(ErrorKind::Unavailable, reason::HOST_FULL, what));
         }
 

@@ -79,6 +79,11 @@ impl WorkerMemory {
         })
     }
 
+    /// Returns whether the user has so much of its share left that its workers are not throttled at all.
+    pub(super) fn is_ample(&self) -> bool {
+        self.room_for_tasks() > TASK_LIMITS[1].1
+    }
+
     /// Replaces the reservations by what the stream holds now.
     pub(super) fn update(&mut self, footprint: DispatchFootprint, names: usize) {
         let DispatchFootprint { handlers, subscriptions, tasks, verdicts } = footprint;
