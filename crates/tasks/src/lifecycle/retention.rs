@@ -139,7 +139,7 @@ impl Bucket {
         }
         self.write_state(store, id, has_state.then_some(state), &ended, texts);
         if is_retained {
-            self.add_retained(store, id, &ended)?;
+            self.add_retained(store, id, &ended, false)?;
         }
 
         if let Some(result) = result {
@@ -188,7 +188,7 @@ impl Bucket {
         }
         self.set_ttl(store, id, &mut kept, until.min(Millis::MAX_NAMEABLE));
         self.write_state(store, id, Some(&recent), &kept, texts.as_texts());
-        self.add_retained(store, id, &kept)
+        self.add_retained(store, id, &kept, false)
     }
 
     /// Hands a result that has lost its readers back to its queue's retention. Returns false if it should be deleted.
@@ -214,23 +214,30 @@ impl Bucket {
         self.remove_from_indexes(store, id, state)?;
         let retained = State { keep: DurationMs(0), ttl_at: Millis::NEVER, ..*state };
         self.write_state(store, id, Some(state), &retained, texts.as_texts());
-        self.add_retained(store, id, &retained)?;
+        self.add_retained(store, id, &retained, true)?;
         Ok(true)
     }
 
-    /// Adds a task to the index of finished tasks.
+    /// Adds a task to the index of finished tasks. `is_returning` says that it was kept for a dependent meanwhile.
     fn add_retained(
         &mut self,
         store: &mut dyn RowStore,
         id: TaskId,
         ended: &State,
+        is_returning: bool,
     ) -> Result<(), ReplicaFault> {
         let at = ended.retained_from();
         let needs_row = ended.keep.0 == 0 || self.version < ClusterVersion::THIRD;
         let queue = self.queue_mut(ended.queue)?;
         queue.stats.finished += 1;
         if needs_row {
-            store.insert(&key::finished(ended.queue, at, id), &FinishedRow::of(ended).write());
+            let (key, row) = (key::finished(ended.queue, at, id), FinishedRow::of(ended).write());
+            // A returning task may have had the same row before, so its key is not fresh.
+            if is_returning {
+                store.put(&key, &row)
+            } else {
+                store.insert(&key, &row)
+            }
             queue.finished.get_mut().inserted((at.0, id.0));
         }
 
