@@ -32,6 +32,8 @@ const RESERVABLE_PERCENT: usize = 85;
 /// How many tasks a stream may hold while its user stays within each percentage of its share. Large workers are
 /// throttled first, which leaves room for workers that reconnect.
 const TASK_LIMITS: [(usize, usize); 3] = [(50, usize::MAX), (75, 256), (100, 16)];
+/// Waiting acks stay clear of the last of those limits, so that they leave healthy workers their concurrency.
+const WAITING_ACKS_PERCENT: usize = 70;
 
 pub(super) struct WorkerMemory {
     pool: ResourcePool,
@@ -71,8 +73,8 @@ impl WorkerMemory {
     /// Reserves memory for a waiting ack's result and follow-ups, unless that would leave the user's workers only a
     /// few tasks each.
     pub(super) fn take_for_ack(&self, bytes: usize) -> Option<PoolPermit> {
-        let (claim, (percent, _)) = (self.permit.claim(), TASK_LIMITS[1]);
-        self.pool.has_room_within(claim, bytes, percent).then(|| {
+        let claim = self.permit.claim();
+        self.pool.has_room_within(claim, bytes, WAITING_ACKS_PERCENT).then(|| {
             let mut permit = self.pool.nothing(claim);
             permit.force(bytes);
             permit
