@@ -306,7 +306,10 @@ impl WorkerSession {
     pub async fn leave(mut self, how: DisconnectReason) {
         let keeps_acks = match how {
             DisconnectReason::Goodbye => self.dispatcher.has_unstored_acks(),
-            DisconnectReason::Broken => self.dispatcher.is_waiting_for_room(),
+            // Unless the leader hears of the crash, it blames a task that reaches its time limit meanwhile (P13).
+            DisconnectReason::Broken => {
+                self.dispatcher.is_waiting_for_room() && !self.dispatcher.holds_task_with_time_limit()
+            }
             _ => false,
         };
         if keeps_acks {
