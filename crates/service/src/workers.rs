@@ -58,6 +58,7 @@ const LEAVE_WAIT: Duration = Duration::from_secs(1);
 /// How long we keep the waiting acks of a worker that has gone.
 const ORPHANED_ACK_WAIT: Duration = Duration::from_hours(1);
 /// How long after the latest shed ack its worker is asked to send its acks again, if we have memory for them by then.
+/// A worker whose stream has broken gets as long to bring its shed acks back.
 const RESEND_AFTER: z4_types::DurationMs = z4_types::DurationMs(10_000);
 /// The same if we still have no memory. The acks may be storable by now, but sending them delays all other outcomes.
 const BLIND_RESEND_AFTER: z4_types::DurationMs = z4_types::DurationMs(300_000);
@@ -306,15 +307,14 @@ impl WorkerSession {
     pub async fn leave(mut self, how: DisconnectReason) {
         let keeps_acks = match how {
             DisconnectReason::Goodbye => self.dispatcher.has_unstored_acks(),
-            // Unless the leader hears of the crash, it blames a task that reaches its time limit meanwhile (P13).
+            // If a handler was running, the leader has to hear of the crash at once.
             DisconnectReason::Broken => {
-                self.dispatcher.is_waiting_for_room() && !self.dispatcher.holds_task_with_time_limit()
+                self.dispatcher.unfinished_runs().next().is_none() && self.dispatcher.is_waiting_for_room()
             }
             _ => false,
         };
         if keeps_acks {
-            self.store_orphaned_acks(how).await;
-            return self.subscriptions.depart(how);
+            self.store_orphaned_acks().await;
         }
 
         // A goodbye ends all leases, so it must not overtake their outcomes.
@@ -333,15 +333,17 @@ impl WorkerSession {
     }
 
     /// Repeats the waiting acks until they are stored, this host stops, or the worker has reconnected (ADR-0092).
-    async fn store_orphaned_acks(&mut self, how: DisconnectReason) {
+    async fn store_orphaned_acks(&mut self) {
         self.orphaned_at = Some(self.now());
         for (id, handler) in &mut self.handlers {
             handler.rules = HandlerOptions::DRAINING;
             self.dispatcher.set_handler(*id, handler.rules);
         }
 
-        if how == DisconnectReason::Goodbye {
-            self.end_unreported_runs(&LeaseVerdict::Release { delay: z4_types::DurationMs(0) });
+        // The goodbye would have released these.
+        for run in Vec::from_iter(self.dispatcher.unfinished_runs()) {
+            let release = LeaseVerdict::Release { delay: z4_types::DurationMs(0) };
+            self.finished(run, release, AttemptReport::default(), Arc::new(())).expect("the run is known");
         }
 
         // Unused credit can still fetch tasks. We have to accept them in order to give them back.
@@ -350,15 +352,6 @@ impl WorkerSession {
         tokio::select! {
             _ = stored => {}
             () = service.stopping() => {}
-        }
-    }
-
-    /// Ends the leases of the runs whose outcome we don't have, as the leader would if we closed the consumers.
-    fn end_unreported_runs(&mut self, verdict: &LeaseVerdict) {
-        self.subscriptions.releases_shed_acks = true;
-        for run in Vec::from_iter(self.dispatcher.unfinished_runs()) {
-            self.finished(run, verdict.clone(), AttemptReport::default(), Arc::new(()))
-                .expect("the run is known");
         }
     }
 
@@ -628,10 +621,7 @@ impl WorkerSession {
         self.checked_at = now;
         self.reopen_after_upgrade(now);
         if let Some(orphaned_at) = self.orphaned_at {
-            // A worker can return to its tasks until their leases would have expired.
-            if orphaned_at + self.subscriptions.longest_lease.max(RESEND_AFTER) <= now {
-                self.end_unreported_runs(&LeaseVerdict::Lost);
-            }
+            self.subscriptions.releases_shed_acks = orphaned_at + RESEND_AFTER <= now;
 
             // We accepted these acks from a valid token. Its rotation is a normal part of a deployment.
             if self.session.owner_of_revoked_token().is_some() {

@@ -296,13 +296,6 @@ impl<T, O: Clone> Dispatcher<T, O> {
             .any(subscription::Subscription::is_waiting_for_room)
     }
 
-    /// Returns whether some task with a time limit has no outcome yet.
-    #[must_use]
-    pub fn holds_task_with_time_limit(&self) -> bool {
-        let mut subscriptions = self.handlers.values().flat_map(Handler::subscriptions);
-        subscriptions.any(subscription::Subscription::holds_task_with_time_limit)
-    }
-
     /// Returns the runs whose outcome the worker has not reported yet.
     pub fn unfinished_runs(&self) -> impl Iterator<Item = RunId> {
         self.runs.ids()

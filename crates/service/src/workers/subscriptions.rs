@@ -120,7 +120,6 @@ pub(super) struct Subscriptions {
     /// The epoch of the last consumer. That of the worker is in the upper half, so its next host always wins.
     epoch: u64,
     pub(super) shortest_lease: Option<DurationMs>,
-    pub(super) longest_lease: DurationMs,
     /// How many more tasks fit in memory. Excess tasks are released, so that other workers can run them.
     task_room: usize,
     owed_credit: BTreeMap<SubscriptionKey, OwedCredit>,
@@ -143,7 +142,6 @@ impl Subscriptions {
             origin,
             epoch: u64::from(epoch) << 32,
             shortest_lease: None,
-            longest_lease: DurationMs(0),
             task_room: 0,
             owed_credit: BTreeMap::new(),
             backed_up_at: None,
@@ -304,7 +302,6 @@ impl Subscriptions {
     fn opened(&mut self, key: SubscriptionKey, consumer: Consumer, mut arrivals: DeliveryStream) -> Event {
         let lease = consumer.lease;
         self.shortest_lease = Some(self.shortest_lease.map_or(lease, |shortest| shortest.min(lease)));
-        self.longest_lease = self.longest_lease.max(lease);
 
         let (arrivals, abort) = stream::abortable(stream::poll_fn(move |cx| arrivals.poll_next(cx)));
         self.arrivals.push(arrivals.map(move |arrival| (key, arrival)).boxed());

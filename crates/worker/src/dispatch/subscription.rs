@@ -527,10 +527,6 @@ impl<O: Clone> Subscription<O> {
         self.outbox.iter().chain(&self.parked).any(is_ack)
     }
 
-    pub(super) fn holds_task_with_time_limit(&self) -> bool {
-        self.held.values().any(|held| held.has_time_limit)
-    }
-
     pub(super) fn is_waiting_for_room(&self) -> bool {
         self.is_refused && self.has_unstored_acks()
     }

@@ -83,18 +83,14 @@ async fn a_goodbye_keeps_its_own_ack_and_releases_an_unfinished_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiting_ack_outlives_a_crash_that_interrupts_another_task() {
+async fn a_waiting_ack_outlives_a_broken_stream() {
     let cluster = Secured::start(1).await;
-    let short_leases = QueuePatch::new().lease_duration(Duration::from_secs(5));
-    cluster.admin.create_queue("mail/a", short_leases).await.expect("is created");
-    let [id, interrupted] = [cluster.push("mail/a").await, cluster.push("mail/a").await];
+    let id = cluster.push("mail/a").await;
     let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
-    let begins = work.until(|reply| (reply.begin.len() == 2).then(|| reply.begin.clone())).await;
-    send_waiting_ack(&mut work, &begins[0]).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+    send_waiting_ack(&mut work, &begin).await;
 
     work.break_off().await;
-    let task = async || cluster.admin.get(interrupted).await.ok().filter(|task| task.interruptions == 1);
-    assert_eq!(until("the crash is noticed", task).await.failures, 0);
     cluster.limit_storage(0).await;
     cluster.assert_succeeds_once(id).await;
 }
