@@ -55,12 +55,12 @@ const WARN_EVERY: z4_types::DurationMs = z4_types::DurationMs(60_000);
 const REFUSAL_PAUSE: z4_types::DurationMs = z4_types::DurationMs(1_000);
 /// How long we go on storing outcomes after the stream has ended.
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
-/// How long we keep the waiting acks of a worker that has gone.
+/// How long we keep a worker's waiting acks after it has disconnected.
 const ORPHANED_ACK_WAIT: Duration = Duration::from_hours(1);
-/// How long after the latest shed ack its worker is asked to send its acks again, if we have memory for them by then.
+/// How long we wait after shedding an ack before we ask for a resend, provided that memory is available again.
 /// A worker whose stream has broken gets as long to bring its shed acks back.
 const RESEND_AFTER: z4_types::DurationMs = z4_types::DurationMs(10_000);
-/// The same if we still have no memory. The acks may be storable by now, but sending them delays all other outcomes.
+/// The delay if memory is still short. It is long, because a resend holds up the worker's other outcomes.
 const BLIND_RESEND_AFTER: z4_types::DurationMs = z4_types::DurationMs(300_000);
 
 /// A handler, as its worker describes it.
@@ -332,7 +332,7 @@ impl WorkerSession {
         self.subscriptions.depart(how);
     }
 
-    /// Repeats the waiting acks until they are stored, this host stops, or the worker has reconnected (ADR-0092).
+    /// Retries the waiting acks until they are stored, this host stops, or the worker reconnects (ADR-0092).
     async fn store_orphaned_acks(&mut self) {
         self.orphaned_at = Some(self.now());
         for (id, handler) in &mut self.handlers {

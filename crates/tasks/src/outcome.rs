@@ -649,7 +649,7 @@ pub enum CommandRefusal {
 }
 
 impl CommandRefusal {
-    /// Returns whether an ack was refused only until there is room for its result or follow-ups.
+    /// Returns whether the ack can be retried once there is room for its result or follow-ups.
     #[must_use]
     pub fn is_lack_of_room(&self) -> bool {
         matches!(self, Self::NoRoomForResult(_) | Self::FollowUpsBackedUp(_))

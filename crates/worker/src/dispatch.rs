@@ -287,7 +287,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
             .any(subscription::Subscription::has_unstored_acks)
     }
 
-    /// Returns whether some ack has yet to be stored in a queue that currently refuses verdicts.
+    /// Returns whether any ack is pending on a queue that is rejecting verdicts.
     #[must_use]
     pub fn is_waiting_for_room(&self) -> bool {
         self.handlers

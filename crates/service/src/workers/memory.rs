@@ -81,7 +81,7 @@ impl WorkerMemory {
         })
     }
 
-    /// Returns whether the user has so much of its share left that its workers are not throttled at all.
+    /// Returns whether the user's memory usage is low enough that its workers aren't throttled.
     pub(super) fn is_ample(&self) -> bool {
         self.room_for_tasks() > TASK_LIMITS[1].1
     }

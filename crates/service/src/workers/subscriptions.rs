@@ -30,7 +30,7 @@ use crate::tasks::WorkerSettlements;
 const CREDIT_BYTES: u64 = 2 * CONSUMER_OUTBOX_BYTES_MAX as u64;
 /// Small tasks count as this many bytes, so that the memory pool is checked every few thousand tasks.
 const TASK_WEIGHT_MIN: usize = 8 << 10;
-/// How long after a backed-up ack we check for room before we propose follow-ups. That covers several of its retries.
+/// After an ack hits the follow-up limit, we check for room before each proposal for this long.
 const BACKED_UP_FOR: Duration = Duration::from_secs(10);
 
 /// How the consumers of a handler are opened.

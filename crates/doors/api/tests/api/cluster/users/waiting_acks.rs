@@ -1,4 +1,4 @@
-//! Acks that wait for room. A storage quota of one byte stands in for everything that can make them wait.
+//! Acks that wait for room. These tests use a one-byte storage quota to make acks wait.
 
 use v1::work_reply::Begin;
 use v1::work_request::Handler;
@@ -15,7 +15,7 @@ impl Secured {
         self.change(AccessCommand::SetQuota { user: "ann".into(), quota }).await;
     }
 
-    /// Opens a stream for Ann, who has no room for anything.
+    /// Opens a stream as Ann, whose storage quota is exhausted.
     async fn worker_over_quota(&self, handler: Handler) -> Work {
         let token = self.add_ann(&["consumer", "producer"]).await;
         self.limit_storage(1).await;
