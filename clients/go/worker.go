@@ -26,6 +26,8 @@ const (
 	greetingBytesMax = 32 << 10
 	// goodbyeMax is how long we wait for the host to end the stream. All outcomes are stored by then.
 	goodbyeMax = time.Second
+	// uploadMax applies instead if some outcomes are unconfirmed, because the goodbye may be queued behind them.
+	uploadMax = 15 * time.Second
 )
 
 type worker struct {
@@ -103,6 +105,10 @@ func (w *worker) remove(c *consumer) error {
 	isLast := len(w.consumers) == 0
 	w.isLeaving = w.isLeaving || isLast
 	isStreaming, unconfirmed, err := w.isStreaming, c.kept, c.err
+	patience := goodbyeMax
+	if len(w.runs) > 0 {
+		patience = uploadMax
+	}
 	w.mu.Unlock()
 
 	if unconfirmed > 0 {
@@ -111,7 +117,7 @@ func (w *worker) remove(c *consumer) error {
 	if isLast {
 		if isStreaming {
 			w.hasNews.signal()
-			sleep(w.ctx, goodbyeMax)
+			sleep(w.ctx, patience)
 		}
 		w.cancel()
 	}

@@ -90,7 +90,7 @@ class Link:
 
     def step(self, now: float) -> float:
         """Opens a stream if it needs one, and sends all that waits. Returns when to call it again."""
-        if self.stream and self._silent_at(self.stream) <= now:
+        if self.stream and self.silent_at() <= now:
             self._ended(self.stream, CheckFirst(f"{self.stream.address} is silent", "DEADLINE_EXCEEDED"), now)
         if self._session.error:
             return math.inf
@@ -104,7 +104,7 @@ class Link:
         self._send(self.stream, self._session.requests(now), now)
         if self._sent_at + QUIET_MAX <= now:
             self._send(self.stream, [pb.WorkRequest()], now)
-        return min(self._sent_at + QUIET_MAX, self._silent_at(self.stream))
+        return min(self._sent_at + QUIET_MAX, self.silent_at())
 
     def say_goodbye(self, now: float) -> bool:
         """Asks the host to give back all tasks and to end the stream. Returns whether a host may have heard that."""
@@ -114,6 +114,13 @@ class Link:
 
         # The first reply may be on its way. But after a failure, this is more likely an outage.
         return self.is_open or self._warn_at == math.inf
+
+    def silent_at(self) -> float:
+        """Returns when the host counts as silent, unless we hear from it before then."""
+        # The search for a host has timeouts of its own.
+        if not self.stream or self.stream.called_at is None:
+            return math.inf
+        return max(self.stream.called_at, self._heard_at) + SILENCE_MAX
 
     def close(self) -> None:
         """Gives the stream up."""
@@ -125,10 +132,6 @@ class Link:
         for request in requests:
             stream.send(request)
             self._sent_at = now
-
-    def _silent_at(self, stream: Stream) -> float:
-        # The search for a host has timeouts of its own.
-        return math.inf if stream.called_at is None else max(stream.called_at, self._heard_at) + SILENCE_MAX
 
     def _ended(self, stream: Stream, error: Error, now: float) -> None:
         was_open, self.ended_at = self.is_open, now

@@ -36,6 +36,8 @@ PARTING_TIMEOUT = 2.0
 """How many seconds we wait for the host to give back what it has fetched ahead. It does that without us, too."""
 IDLE_PARTING_TIMEOUT = 0.25
 """The same if no task has come or gone lately, so that the host has nothing. It is enough to send the goodbye."""
+UPLOAD_TIMEOUT = 15.0
+"""The same if some acks are unconfirmed, because the goodbye may be queued behind them."""
 REPORT_EVERY = 0.05
 """Progress is sent at most once in so many seconds."""
 REQUEST_BYTES_MAX = 1 << 20
@@ -265,6 +267,10 @@ class Session:
     def part_by(self, now: float) -> float:
         """Returns until when a consumer without runs waits for the host to end it."""
         return max(self._busy_at + PARTING_TIMEOUT, now + IDLE_PARTING_TIMEOUT)
+
+    def leave_by(self, now: float) -> float:
+        """Returns until when the worker waits for the host to end the stream after its goodbye."""
+        return now + UPLOAD_TIMEOUT if self._leftover_acks else self.part_by(now)
 
     def close(self, error: Optional[Error] = None) -> None:
         """Ends all consumers."""

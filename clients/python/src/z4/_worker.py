@@ -178,8 +178,8 @@ class Worker:
     def _leave(self) -> None:
         if self.is_inherited or not self._link.say_goodbye(time.monotonic()):
             return
-        until = self.session.part_by(time.monotonic())
-        while self._link.stream and (left := until - time.monotonic()) > 0:
+        until = self.session.leave_by(time.monotonic())
+        while self._link.stream and (left := min(until, self._link.silent_at()) - time.monotonic()) > 0:
             self._handle_events(left)
 
     def _handle_events(self, timeout: float) -> bool:

@@ -22,6 +22,8 @@ const HEARTBEAT_MS = 1000;
 const BUSY_BACKOFF_MS = 500;
 // How long we wait for the host to end the stream. All outcomes are stored by then.
 const GOODBYE_MS = 1000;
+// The same if some outcomes are unconfirmed, because the goodbye may be queued behind them.
+const UPLOAD_MS = 15_000;
 // Keeps a long outage from filling the log.
 const WARN_EVERY_MS = 10_000;
 
@@ -95,7 +97,7 @@ export class Stream {
   leave(): void {
     this.#leaving.abort();
     this.flush();
-    setTimeout(() => this.#abort?.abort(), GOODBYE_MS);
+    setTimeout(() => this.#abort?.abort(), this.#context.runs.isEmpty ? GOODBYE_MS : UPLOAD_MS);
   }
 
   /** Returns how long to wait before the next stream. Workers with tasks go first. */

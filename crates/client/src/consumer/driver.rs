@@ -132,7 +132,12 @@ where
         self.tasks.abort_all();
         let now = Instant::now();
         let deadline = self.leave_at.map_or(now + GOODBYE_MAX, |at| at.max(now + GOODBYE_MIN));
-        _ = timeout_at(deadline, self.registration.leave()).await;
+        if self.registration.worker.state().has_only_outcomes_left() {
+            // The program may exit as soon as we return, and a host keeps only the outcomes that precede a goodbye.
+            self.registration.leave().await;
+        } else {
+            _ = timeout_at(deadline, self.registration.leave()).await;
+        }
         result
     }
 

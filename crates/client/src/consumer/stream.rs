@@ -24,6 +24,8 @@ use crate::{Client, Error, first_host, random};
 
 /// How long a worker without consumers waits for its host to end the stream. The host may be frozen.
 pub(super) const GOODBYE_MAX: Duration = Duration::from_secs(1);
+/// The same if it still has outcomes that no host has confirmed. The goodbye may be queued behind them.
+const UPLOAD_MAX: Duration = Duration::from_secs(15);
 /// Half of the time for which a worker may be silent, and the unit of `WorkReply.quiet_seconds`.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// We leave a host that has sent nothing during this many heartbeats. We count these instead of reading a clock, so
@@ -65,8 +67,12 @@ pub(super) async fn run(client: Client, worker: Arc<Worker>, mut is_leaving: wat
     };
     let leave = async {
         drop(is_leaving.wait_for(|is_leaving| *is_leaving).await);
-        if worker.state().is_streaming {
-            sleep(GOODBYE_MAX).await;
+        let (is_streaming, is_uploading) = {
+            let state = worker.state();
+            (state.is_streaming, state.has_only_outcomes_left())
+        };
+        if is_streaming {
+            sleep(if is_uploading { UPLOAD_MAX } else { GOODBYE_MAX }).await;
         }
     };
 

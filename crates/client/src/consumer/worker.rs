@@ -74,7 +74,7 @@ impl Registration {
         Self { worker, id }
     }
 
-    /// Removes the consumer. If it was the last one, waits up to a second for the worker to say goodbye.
+    /// Removes the consumer. If it was the last one, waits for the worker to say goodbye, or to give up.
     pub(super) async fn leave(&self) {
         if self.remove() {
             self.worker.leaving.closed().await;

@@ -228,6 +228,15 @@ impl WorkerState {
         !self.runs.is_empty()
     }
 
+    /// Returns whether there are runs, and all of them only wait for a host to confirm their outcomes.
+    pub(super) fn has_only_outcomes_left(&self) -> bool {
+        self.has_runs() && self.are_all_runs_finished()
+    }
+
+    fn are_all_runs_finished(&self) -> bool {
+        self.runs.values().all(|run| matches!(run.stage, Stage::Finished(_)))
+    }
+
     /// Returns the first request of a stream, and queues all that the last host may have missed.
     pub(super) fn first_request(&mut self) -> WorkRequest {
         self.epoch += 1;
@@ -281,8 +290,7 @@ impl WorkerState {
 
         if self.unsent_runs.is_empty() {
             // A goodbye ends all leases, so it must wait for a handler that ignores being cut off.
-            request.goodbye =
-                self.is_leaving() && self.runs.values().all(|run| matches!(run.stage, Stage::Finished(_)));
+            request.goodbye = self.is_leaving() && self.are_all_runs_finished();
         } else {
             self.has_news.notify_one();
         }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use z4_client::{TaskId, TaskState};
+use z4_client::{NewTask, TaskId, TaskState};
 use z4_testkit::{ReservedPort, Signal};
 
 use crate::process_group::signal_group;
 use crate::program::TIMEOUT_VARIABLE;
-use crate::proxy::Proxy;
+use crate::proxy::{Network, Proxy};
 use crate::remote_program::WAIT;
 use crate::test_case::{TestCase, doing, summary};
 
@@ -85,6 +85,27 @@ pub(super) async fn a_stopping_worker_waits_for_its_proxy(test: &TestCase<'_>) -
     let task = test.admin.get(id).await?;
     ensure!(task.state == TaskState::Done, "it has exited before its ack was stored: {}", summary(&task));
     Ok(())
+}
+
+pub(super) async fn a_stopping_worker_finishes_uploading_its_acks(test: &TestCase<'_>) -> Result<()> {
+    /// Uploading their results takes 22 s, and a stopping worker waits only 15 s for confirmations.
+    const TASKS: usize = 44;
+
+    let proxy = test.proxy().await?;
+    let mut command = test.command(&proxy.address);
+    command.env(TIMEOUT_VARIABLE, "5000");
+    let mut worker = test.start(command).await?;
+    worker.work(test.handler(TASKS)).await?;
+    let ids = test.add_all(vec![NewTask::new(vec![7; 64_000]).metadata("do", "gate"); TASKS]).await?;
+    worker.begins_all(&ids).await?;
+
+    proxy.set(Network::Narrow);
+    worker.open_gate().await?;
+    worker.terminate().await?;
+
+    // A real network would not keep delivering what the proxy has buffered.
+    proxy.cut();
+    test.done_once(&worker, &ids).await
 }
 
 async fn is_given_back(test: &TestCase<'_>, id: TaskId) -> Result<()> {
