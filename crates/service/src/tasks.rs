@@ -43,7 +43,7 @@ pub use pending::{PendingTaskInfo, PendingTaskPage};
 pub use removal::{RemovalPlan, RemovalRequest};
 pub use search::SearchPage;
 pub use selection::{BulkAction, BulkProgress, RedriveRate, TaskChange, TaskSelection};
-pub(crate) use settle::WorkerSettlements;
+pub(crate) use settle::{WorkerAnswer, WorkerSettlement};
 pub use sorted::{SortedPage, TaskOrder};
 pub(crate) use split::ITEM_OVERHEAD;
 use split::each;

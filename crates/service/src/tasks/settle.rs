@@ -30,12 +30,45 @@ use crate::rpc::outcome;
 /// After each attempt to store a waiting ack, its time limit lasts at least this long.
 const RETRY_WINDOW_MIN: DurationMs = DurationMs::from_secs(10);
 
-/// The results of settling a batch from a `Work` stream.
-pub(crate) struct WorkerSettlements {
-    /// An ack that has to wait is refused for [lack of room](CommandRefusal::is_lack_of_room).
-    pub(crate) answers: PerTaskResults<SettleResult>,
-    /// The quota that an ack is waiting for, if any.
-    pub(crate) exceeded_quota: Option<Failure>,
+/// What a `Work` stream asks for one lease.
+pub(crate) enum WorkerSettlement {
+    Store(Settlement),
+    /// Keeps the lease of a waiting ack that was shed, until its worker sends that ack again.
+    KeepLease(TaskId, LeaseToken),
+}
+
+/// What has become of a [`WorkerSettlement`].
+pub(crate) enum WorkerAnswer {
+    /// The shard's answer. If it [lacks room](CommandRefusal::is_lack_of_room), the ack waits.
+    Settled(Result<SettleResult, CommandRefusal>),
+    /// The ack waits for this quota.
+    OverQuota(Failure),
+    /// The ack waits for its worker.
+    AwaitsResend,
+}
+
+impl WorkerSettlement {
+    fn lease(&self) -> (TaskId, LeaseToken) {
+        match *self {
+            Self::Store(Settlement { id, token, .. }) | Self::KeepLease(id, token) => (id, token),
+        }
+    }
+
+    fn has_follow_ups(&self) -> bool {
+        let Self::Store(Settlement { verdict: LeaseVerdict::AckThen { follow_ups, .. }, .. }) = self else {
+            return false;
+        };
+        !follow_ups.is_empty()
+    }
+}
+
+impl WorkerAnswer {
+    fn is_waiting(&self) -> bool {
+        match self {
+            Self::Settled(settled) => settled.as_ref().is_err_and(CommandRefusal::is_lack_of_room),
+            Self::OverQuota(_) | Self::AwaitsResend => true,
+        }
+    }
 }
 
 impl TaskApi<'_> {
@@ -55,62 +88,62 @@ impl TaskApi<'_> {
 
     /// Like [`Self::settle`], for a caller that repeats the acks that have to wait. `ttl` is the duration of its
     /// leases, or zero for that of the queue. With `may_be_backed_up`, we first ask whether follow-ups can be stored.
-    /// The settlements at the positions `shed` only stand in for waiting acks, and are never proposed.
     pub(crate) async fn settle_for_worker(
         self,
-        settlements: Vec<Settlement>,
-        shed: &BTreeSet<usize>,
+        settlements: Vec<WorkerSettlement>,
         ttl: DurationMs,
         may_be_backed_up: bool,
-    ) -> Result<WorkerSettlements, Failure> {
-        let denied = self.denied_tasks(&settlements).await?;
+    ) -> Result<Vec<WorkerAnswer>, Failure> {
+        let leases = Vec::from_iter(settlements.iter().map(WorkerSettlement::lease));
+        let denied = self.denied_tasks(&leases).await?;
         let is_backed_up = may_be_backed_up && self.are_follow_ups_backed_up(&settlements).await;
         let session = self.0.session;
-        let leases = Vec::from_iter(settlements.iter().map(|settlement| (settlement.id, settlement.token)));
 
         let mut admitted = Vec::with_capacity(settlements.len());
-        let (mut refused, mut exceeded_quota) = (Vec::new(), None);
+        let mut not_proposed = Vec::new();
         for (at, settlement) in settlements.into_iter().enumerate() {
             let (id, token) = leases[at];
-            if denied.contains(&id) {
-                refused.push((at, CommandRefusal::LeaseLost { id, token }));
-                continue;
-            }
-            valid(settlement.check())?;
-            if shed.contains(&at) {
-                refused.push((at, CommandRefusal::NoRoomForResult(id)));
-                continue;
-            }
-            if is_backed_up && has_follow_ups(&settlement) {
-                refused.push((at, CommandRefusal::FollowUpsBackedUp(id)));
-                continue;
-            }
-
-            let counted = session.count_results(charged_bytes(&settlement.verdict));
-            match counted.and_then(|()| session.admit_settlement(settlement, OverQuota::Wait)) {
-                Ok(one) => admitted.push(one),
-                Err(failure) if failure.kind == ErrorKind::Overloaded => {
-                    refused.push((at, CommandRefusal::NoRoomForResult(id)));
-                    exceeded_quota = Some(failure);
+            let answer = match settlement {
+                _ if denied.contains(&id) => {
+                    WorkerAnswer::Settled(Err(CommandRefusal::LeaseLost { id, token }))
                 }
-                Err(failure) => return Err(failure),
-            }
+                _ if is_backed_up && settlement.has_follow_ups() => {
+                    WorkerAnswer::Settled(Err(CommandRefusal::FollowUpsBackedUp(id)))
+                }
+                WorkerSettlement::KeepLease(..) => WorkerAnswer::AwaitsResend,
+                WorkerSettlement::Store(settlement) => {
+                    valid(settlement.check())?;
+                    let counted = session.count_results(charged_bytes(&settlement.verdict));
+                    match counted.and_then(|()| session.admit_settlement(settlement, OverQuota::Wait)) {
+                        Ok(one) => {
+                            admitted.push(one);
+                            continue;
+                        }
+                        Err(failure) if failure.kind == ErrorKind::Overloaded => {
+                            WorkerAnswer::OverQuota(failure)
+                        }
+                        Err(failure) => return Err(failure),
+                    }
+                }
+            };
+            not_proposed.push((at, answer));
         }
 
-        let mut answers = self.propose_settlements(admitted).await?;
-        for (at, refusal) in refused {
-            answers.insert(at, Err(refusal));
+        let proposed = self.propose_settlements(admitted).await?;
+        let mut answers = Vec::from_iter(proposed.into_iter().map(WorkerAnswer::Settled));
+        for (at, answer) in not_proposed {
+            answers.insert(at, answer);
         }
-        for (at, id) in self.keep_waiting_leases(&leases, &answers, ttl).await {
-            answers[at] = Err(CommandRefusal::NotFound(id));
-        }
-        Ok(WorkerSettlements { answers, exceeded_quota })
+        self.keep_waiting_leases(&leases, &mut answers, ttl).await;
+        Ok(answers)
     }
 
     /// Returns whether the state machine would refuse the follow-ups of these settlements, which are of one queue. To
     /// find that out by proposing them would write them to every replica's log, and charge them to the user's quotas.
-    async fn are_follow_ups_backed_up(self, settlements: &[Settlement]) -> bool {
-        let Some(id) = settlements.iter().find(|each| has_follow_ups(each)).map(|each| each.id) else {
+    async fn are_follow_ups_backed_up(self, settlements: &[WorkerSettlement]) -> bool {
+        let Some((id, _)) =
+            settlements.iter().find(|each| each.has_follow_ups()).map(WorkerSettlement::lease)
+        else {
             return false;
         };
 
@@ -120,18 +153,17 @@ impl TaskApi<'_> {
         counts.is_ok_and(|(_, counts)| counts.stats.outgoing_bytes >= OUTGOING_BYTES_MAX)
     }
 
-    /// Extends the leases and time limits of the acks that have to wait by `ttl`. Returns the positions and ids of
-    /// those whose tasks have ended, for example because they were purged.
+    /// Extends the leases and time limits of the acks that have to wait by `ttl`. An ack stops waiting if its task has
+    /// ended, for example because it was purged.
     async fn keep_waiting_leases(
         self,
         leases: &[(TaskId, LeaseToken)],
-        answers: &PerTaskResults<SettleResult>,
+        answers: &mut [WorkerAnswer],
         ttl: DurationMs,
-    ) -> Vec<(usize, TaskId)> {
-        let is_waiting = |at: &usize| answers[*at].as_ref().is_err_and(CommandRefusal::is_lack_of_room);
-        let waiting = Vec::from_iter((0..answers.len()).filter(is_waiting));
+    ) {
+        let waiting = Vec::from_iter(leases.iter().zip(answers).filter(|(_, answer)| answer.is_waiting()));
         if waiting.is_empty() {
-            return Vec::new();
+            return;
         }
 
         // Only `Spare` can move a time limit. But it counts as the worker's absence, and would use up the lease's grace
@@ -143,41 +175,36 @@ impl TaskApi<'_> {
             LeaseVerdict::Alone { ttl: DurationMs(LEASE_MS_MIN), is_alone: false },
             LeaseVerdict::Extend { ttl },
         ];
-        let extensions = waiting.iter().flat_map(|at| {
-            let (id, token) = leases[*at];
-            verdicts.clone().map(|verdict| Settlement::new(id, token, verdict))
+        let extensions = waiting.iter().flat_map(|((id, token), _)| {
+            verdicts.clone().map(|verdict| Settlement::new(*id, *token, verdict))
         });
 
         // The other verdicts have been stored, so a failure here must not hide their answers.
         let extended = self.settle(extensions.collect()).await.unwrap_or_default();
-        let ended = waiting.into_iter().zip(extended.chunks(verdicts.len()));
-        ended
-            .filter(|(_, answers)| matches!(answers[0], Err(CommandRefusal::NotFound(_))))
-            .map(|(at, _)| (at, leases[at].0))
-            .collect()
+        for ((_, answer), results) in waiting.into_iter().zip(extended.chunks(verdicts.len())) {
+            if let Err(CommandRefusal::NotFound(id)) = results[0] {
+                *answer = WorkerAnswer::Settled(Err(CommandRefusal::NotFound(id)));
+            }
+        }
     }
 
     /// Returns the tasks that the caller may not settle, such as those of a deleted queue. We reject these
     /// individually, so that the rest of the batch is still stored.
-    async fn denied_tasks(self, settlements: &[Settlement]) -> Result<BTreeSet<TaskId>, Failure> {
+    async fn denied_tasks(self, leases: &[(TaskId, LeaseToken)]) -> Result<BTreeSet<TaskId>, Failure> {
         let mut denied = BTreeSet::new();
-        if self.may_settle(settlements).await? {
+        if self.may_settle(leases).await? {
             return Ok(denied);
         }
-        for settlement in settlements {
-            if !self.may_settle(std::slice::from_ref(settlement)).await? {
-                denied.insert(settlement.id);
+        for &(id, token) in leases {
+            if !self.may_settle(&[(id, token)]).await? {
+                denied.insert(id);
             }
         }
         Ok(denied)
     }
 
-    async fn may_settle(self, settlements: &[Settlement]) -> Result<bool, Failure> {
-        match self
-            .0
-            .authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id))
-            .await
-        {
+    async fn may_settle(self, leases: &[(TaskId, LeaseToken)]) -> Result<bool, Failure> {
+        match self.0.authorize_tasks(&[Verb::Consume], leases.iter().map(|(id, _)| *id)).await {
             Err(failure) if failure.kind == ErrorKind::Denied => Ok(false),
             authorized => authorized.map(|()| true),
         }
@@ -201,10 +228,6 @@ impl TaskApi<'_> {
         }
         Ok(answers)
     }
-}
-
-fn has_follow_ups(settlement: &Settlement) -> bool {
-    matches!(&settlement.verdict, LeaseVerdict::AckThen { follow_ups, .. } if !follow_ups.is_empty())
 }
 
 /// Returns how much of the storage quota a verdict's result needs. A result that is no longer than an error message is

@@ -3,7 +3,7 @@
 //! # Invariants
 //! - After a subscription has left or was opened again, nothing more is heard from its old consumer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -14,7 +14,6 @@ use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
 use tokio::time::Instant;
 use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::TaskTypes;
-use z4_tasks::command::Settlement;
 use z4_tasks::outcome::CommandRefusal;
 use z4_types::limits::{CONSUMER_OUTBOX_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
 use z4_types::{DurationMs, Failure, LeaseToken, QueueName};
@@ -24,7 +23,7 @@ use z4_worker::{CreditGroup, LeaseKey, SubscriptionPriority};
 use super::outcome::Outcome;
 use crate::consumers::{Consumer, ConsumerEvent, DeliveryStream, SubscribeRequest, release};
 use crate::session::Session;
-use crate::tasks::WorkerSettlements;
+use crate::tasks::{WorkerAnswer, WorkerSettlement};
 
 /// A consumer's credit for bytes. It is filled up when half is used, because the outbox is what limits memory here.
 const CREDIT_BYTES: u64 = 2 * CONSUMER_OUTBOX_BYTES_MAX as u64;
@@ -72,20 +71,24 @@ pub(super) enum AckObstacle {
 }
 
 impl SettleResponses {
-    fn of(WorkerSettlements { answers, exceeded_quota }: WorkerSettlements, shed: &BTreeSet<usize>) -> Self {
-        let refused_follow_ups = answers.iter().find_map(|one| match one {
-            Err(CommandRefusal::FollowUpsRefused(why)) => Some(why.clone()),
+    fn of(answers: &[WorkerAnswer]) -> Self {
+        let refused_follow_ups = answers.iter().find_map(|answer| match answer {
+            WorkerAnswer::Settled(Err(CommandRefusal::FollowUpsRefused(why))) => Some(why.clone()),
             _ => None,
         });
-        let mut attempted = answers.iter().enumerate().filter(|(at, _)| !shed.contains(at));
-        let obstacle = attempted.find_map(|(_, one)| match one {
-            Err(CommandRefusal::NoRoomForResult(_)) => {
-                Some(exceeded_quota.clone().map_or(AckObstacle::DiskFull, AckObstacle::Quota))
+        let obstacle = answers.iter().find_map(|answer| match answer {
+            WorkerAnswer::Settled(Err(CommandRefusal::NoRoomForResult(_))) => Some(AckObstacle::DiskFull),
+            WorkerAnswer::Settled(Err(CommandRefusal::FollowUpsBackedUp(_))) => {
+                Some(AckObstacle::FollowUpsBackedUp)
             }
-            Err(CommandRefusal::FollowUpsBackedUp(_)) => Some(AckObstacle::FollowUpsBackedUp),
-            _ => None,
+            WorkerAnswer::OverQuota(failure) => Some(AckObstacle::Quota(failure.clone())),
+            WorkerAnswer::Settled(_) | WorkerAnswer::AwaitsResend => None,
         });
-        Self { each: answers.iter().map(z4_task_shard::answer_of).collect(), refused_follow_ups, obstacle }
+        let each = answers.iter().map(|answer| match answer {
+            WorkerAnswer::Settled(settled) => z4_task_shard::answer_of(settled),
+            WorkerAnswer::OverQuota(_) | WorkerAnswer::AwaitsResend => SettleResponse::TryAgain,
+        });
+        Self { each: each.collect(), refused_follow_ups, obstacle }
     }
 }
 
@@ -372,24 +375,22 @@ impl Subscriptions {
         verdicts: Vec<(LeaseKey, dispatch::LeaseVerdict<Outcome>)>,
         ttl: DurationMs,
     ) {
-        let awaits_resend = |at: &usize| {
-            matches!(&verdicts[*at].1, dispatch::LeaseVerdict::Outcome(outcome) if outcome.is_shed())
-                && !self.releases_shed_acks
+        let convert = |(lease, verdict): (LeaseKey, dispatch::LeaseVerdict<Outcome>)| match verdict {
+            dispatch::LeaseVerdict::Outcome(outcome) if outcome.is_shed() && !self.releases_shed_acks => {
+                WorkerSettlement::KeepLease(lease.id, lease.token)
+            }
+            verdict => {
+                let unpack = |outcome: Outcome| (outcome.verdict, outcome.report);
+                WorkerSettlement::Store(z4_task_shard::settlement_of(lease, verdict, ttl, unpack))
+            }
         };
-        let shed = BTreeSet::from_iter((0..verdicts.len()).filter(awaits_resend));
-        let convert = |(lease, verdict)| {
-            z4_task_shard::settlement_of(lease, verdict, ttl, |outcome: Outcome| {
-                (outcome.verdict, outcome.report)
-            })
-        };
-        let settlements: Vec<Settlement> = verdicts.into_iter().map(convert).collect();
+        let settlements = verdicts.into_iter().map(convert).collect();
 
         let may_be_backed_up = self.backed_up_at.is_some_and(|at| at.elapsed() < BACKED_UP_FOR);
         let session = self.session.clone();
         self.settling.push(Box::pin(async move {
-            let answers =
-                session.call().tasks().settle_for_worker(settlements, &shed, ttl, may_be_backed_up).await;
-            (key, answers.map(|answers| SettleResponses::of(answers, &shed)))
+            let answers = session.call().tasks().settle_for_worker(settlements, ttl, may_be_backed_up).await;
+            (key, answers.map(|answers| SettleResponses::of(&answers)))
         }));
     }
 }
