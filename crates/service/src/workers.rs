@@ -510,9 +510,10 @@ impl WorkerSession {
                 if let Ok(answers) = &answers {
                     self.warn_of_unstored_acks(answers);
                 }
+                let has_failed = answers.is_err();
                 let answers = answers.map_err(|failure| self.setback("cannot store outcomes", &failure));
                 self.dispatcher.answered(key, answers.map(|answers| answers.each), now);
-                self.keep_or_shed_waiting_acks(key, now);
+                self.keep_or_shed_waiting_acks(key, has_failed, now);
             }
         }
 
@@ -523,8 +524,8 @@ impl WorkerSession {
     }
 
     /// Moves waiting acks out of the pool for requests, which is small, and which all other calls have to pass through.
-    fn keep_or_shed_waiting_acks(&mut self, key: SubscriptionKey, now: Millis) {
-        self.dispatcher.visit_waiting_acks(key, |ack, bytes| {
+    fn keep_or_shed_waiting_acks(&mut self, key: SubscriptionKey, has_call_failed: bool, now: Millis) {
+        let mut keep_or_shed = |ack: &mut Outcome, bytes| {
             if !ack.is_in_request() {
                 return;
             }
@@ -535,7 +536,13 @@ impl WorkerSession {
                     self.shed_at = Some(now);
                 }
             }
-        });
+        };
+        self.dispatcher.visit_waiting_acks(key, &mut keep_or_shed);
+
+        // A connected worker would take its outcomes to another host within seconds. Orphaned ones stay for an hour.
+        if has_call_failed && self.orphaned_at.is_some() {
+            self.dispatcher.visit_queued_outcomes(key, keep_or_shed);
+        }
     }
 
     /// Keeps a search going while there are patterns, and tells the dispatcher of new queues.

@@ -204,6 +204,15 @@ impl<T, O: Clone> Dispatcher<T, O> {
             }
         });
     }
+
+    /// Like [`Self::visit_waiting_acks`], for the outcomes in the outbox.
+    pub fn visit_queued_outcomes(&mut self, key: SubscriptionKey, mut visit: impl FnMut(&mut O, usize)) {
+        self.with(key.handler, |handler, _| {
+            if let Some(subscription) = handler.subscriptions.get_mut(key.subscription) {
+                subscription.queued_outcomes().for_each(|(outcome, bytes)| visit(outcome, bytes));
+            }
+        });
+    }
 }
 
 impl<T, O: Clone> Dispatcher<T, O> {

@@ -144,6 +144,11 @@ impl<O> PendingVerdict<O> {
         }
     }
 
+    fn outcome(&mut self) -> Option<(&mut O, usize)> {
+        let LeaseVerdict::Outcome(outcome) = &mut self.verdict else { return None };
+        Some((outcome, self.bytes))
+    }
+
     pub(super) fn ends_lease(&self) -> bool {
         matches!(self.verdict, LeaseVerdict::Outcome(_) | LeaseVerdict::GiveBack)
     }
@@ -494,10 +499,12 @@ impl<O: Clone> Subscription<O> {
 
     /// Returns the parked outcomes, each with its size.
     pub(super) fn parked_outcomes(&mut self) -> impl Iterator<Item = (&mut O, usize)> {
-        self.parked.iter_mut().filter_map(|pending| match &mut pending.verdict {
-            LeaseVerdict::Outcome(outcome) => Some((outcome, pending.bytes)),
-            _ => None,
-        })
+        self.parked.iter_mut().filter_map(PendingVerdict::outcome)
+    }
+
+    /// Returns the outcomes in the outbox, each with its size.
+    pub(super) fn queued_outcomes(&mut self) -> impl Iterator<Item = (&mut O, usize)> {
+        self.outbox.iter_mut().filter_map(PendingVerdict::outcome)
     }
 
     pub(super) fn outbox_capacity(&self) -> usize {

@@ -155,6 +155,26 @@ async fn p18_a_waiting_ack_without_memory_frees_its_request_and_is_sent_again() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p18_an_orphaned_ack_frees_its_request_during_an_outage() {
+    const RESULT_BYTES: usize = 60_000;
+
+    let mut cluster = Secured::start(3).await;
+    let id = cluster.push("mail/a").await;
+    let token = cluster.add_ann(&["consumer"]).await;
+    let mut work = Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[]).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+
+    (1..3).for_each(|other| cluster.hosts[other].kill());
+    work.say(v1::WorkRequest { goodbye: true, ..ack(&begin, RESULT_BYTES) }).await;
+    work.end().await.expect("ends well");
+
+    let service = cluster.hosts[0].session().service().clone();
+    until("the request is freed", async || service.pool(PoolKind::Requests).used() < RESULT_BYTES).await;
+    cluster.hosts[1].start();
+    cluster.assert_succeeds_once(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_short_result_passes_a_waiting_ack() {
     let cluster = Secured::start(1).await;
     let ids = [cluster.push("mail/a").await, cluster.push("mail/a").await];
