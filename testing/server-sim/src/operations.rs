@@ -126,7 +126,7 @@ async fn busy_fleet(run: &ScenarioContext, rich_ack: LeaseVerdict) -> WorkerFlee
 /// Lets enough simulated time pass for time limits to expire, and usually injects a fault along the way.
 async fn disturb_waiting_acks(run: &ScenarioContext, fleet: &WorkerFleet) {
     sleep(millis(10_000..20_000)).await;
-    match below(4) {
+    match below(5) {
         0 => fleet.disturb_a_worker(),
         1 => transfer(run, any_task_shard(&run.cluster).await).await,
         2 => {
@@ -134,6 +134,7 @@ async fn disturb_waiting_acks(run: &ScenarioContext, fleet: &WorkerFleet) {
             // The disks may still be full.
             run.monitor.set_outage(true);
         }
+        3 => fleet.deploy(),
         _ => {}
     }
     sleep(millis(5_000..20_000)).await;

@@ -112,6 +112,13 @@ impl WorkerFleet {
         pick(&self.fault_senders).send(fault).expect("workers run as long as the fleet");
     }
 
+    /// Replaces all workers. Their hosts must keep running until the outcomes that they leave behind are stored.
+    pub(crate) fn deploy(&self) {
+        for sender in &self.fault_senders {
+            sender.send(WorkerFault::Deploy).expect("workers run as long as the fleet");
+        }
+    }
+
     /// Waits until every task is done or dead, and checks the server's count of its failures.
     pub(crate) async fn finish(self) {
         for (index, &id) in self.ids.iter().enumerate() {

@@ -49,6 +49,8 @@ pub(super) enum WorkerFault {
     Block(Duration),
     /// Its process is killed, and restarts.
     Kill,
+    /// It says goodbye without waiting for its handlers or for confirmations, and a new process takes over.
+    Deploy,
 }
 
 pub(super) struct Worker {
@@ -77,8 +79,11 @@ enum RunState {
     Finished(LeaseVerdict),
 }
 
-/// The worker's side has ended the stream, without a goodbye.
-struct StreamBroken;
+/// How the worker's side has ended the stream.
+enum HangUp {
+    Broken,
+    Goodbye,
+}
 
 /// Describes a handler for `queues`. A name that ends with a slash is a pattern.
 pub(super) fn handler(queues: &[&str], concurrency: u32, lease: DurationMs) -> HandlerSpec {
@@ -141,7 +146,7 @@ impl Worker {
         }
     }
 
-    async fn stream(&mut self, session: Session, epoch: u32) -> Result<StreamBroken, Failure> {
+    async fn stream(&mut self, session: Session, epoch: u32) -> Result<HangUp, Failure> {
         let service = session.service().clone();
         let mut stream =
             WorkerSession::open(session, self.process_id.clone(), epoch, ConsumerOrigin::default())?;
@@ -160,15 +165,15 @@ impl Worker {
             ended = self.converse(&mut stream) => ended,
             () = service.stopping() => Err(z4_host::Error::Stopping.into()),
         };
-        tokio::spawn(stream.leave(if ended.is_ok() {
-            DisconnectReason::Broken
-        } else {
-            DisconnectReason::Displaced
+        tokio::spawn(stream.leave(match ended {
+            Ok(HangUp::Broken) => DisconnectReason::Broken,
+            Ok(HangUp::Goodbye) => DisconnectReason::Goodbye,
+            Err(_) => DisconnectReason::Displaced,
         }));
         ended
     }
 
-    async fn converse(&mut self, stream: &mut WorkerSession) -> Result<StreamBroken, Failure> {
+    async fn converse(&mut self, stream: &mut WorkerSession) -> Result<HangUp, Failure> {
         loop {
             if let Err(broken) = self.run_handlers() {
                 return Ok(broken);
@@ -184,12 +189,13 @@ impl Worker {
                     note(format_args!("{}: {fault:?}", self.process_id));
                     match fault {
                         WorkerFault::Block(duration) => self.blocked_until = Instant::now() + duration,
-                        WorkerFault::Disconnect => return Ok(StreamBroken),
+                        WorkerFault::Disconnect => return Ok(HangUp::Broken),
                         WorkerFault::Outage(duration) => {
                             self.cut_off_until = Instant::now() + duration;
-                            return Ok(StreamBroken);
+                            return Ok(HangUp::Broken);
                         }
                         WorkerFault::Kill => return Ok(self.restart(true)),
+                        WorkerFault::Deploy => return Ok(self.say_goodbye()),
                     }
                 }
                 () = sleep_until(wake_at) => {}
@@ -213,7 +219,7 @@ impl Worker {
     }
 
     /// Ends the handlers whose time has come, and begins those that have a slot. Fails if one crashes the process.
-    fn run_handlers(&mut self) -> Result<(), StreamBroken> {
+    fn run_handlers(&mut self) -> Result<(), HangUp> {
         let now = Instant::now();
         let is_blocked = now < self.blocked_until;
         let mut used_slots = vec![0; self.handlers.len()];
@@ -245,7 +251,7 @@ impl Worker {
         Ok(())
     }
 
-    fn restart(&mut self, was_killed: bool) -> StreamBroken {
+    fn restart(&mut self, was_killed: bool) -> HangUp {
         note(format_args!("{} dies", self.process_id));
         let runs = std::mem::take(&mut self.runs);
         for (id, run) in &runs {
@@ -253,7 +259,21 @@ impl Worker {
             self.application.dropped(&run.task, was_killed && run.ticket.was_alone && !has_company);
         }
         self.process_id = new_process_id();
-        StreamBroken
+        HangUp::Broken
+    }
+
+    /// Leaves the outcomes to the host, which has to store them. Only the unfinished tasks may run again.
+    fn say_goodbye(&mut self) -> HangUp {
+        for run in std::mem::take(&mut self.runs).into_values() {
+            let is_finished = matches!(run.state, RunState::Finished(_));
+            assert!(run.is_reported, "the host has heard of every outcome");
+            count("worker: outcome left to the host", is_finished.into());
+            if !is_finished {
+                self.application.dropped(&run.task, false);
+            }
+        }
+        self.process_id = new_process_id();
+        HangUp::Goodbye
     }
 
     fn obey(&mut self, instruction: WorkerInstruction<Delivery>, stream: &mut WorkerSession) {
