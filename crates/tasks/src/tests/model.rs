@@ -118,6 +118,8 @@ impl Model {
         store: &StrictStore,
     ) -> Result<CommandOutcome, TestCaseError> {
         self.now = self.now.max(now);
+        let is_ignored =
+            matches!(command, Command::SetPolicies(policies) if !policies.replace(&self.policies));
         let outcome = match (command, answer) {
             (Command::Lease { queue, max, max_bytes, .. }, CommandOutcome::Leased(leased))
                 if !self.knows(queue) =>
@@ -131,7 +133,7 @@ impl Model {
             }
             _ => self.command(command),
         };
-        if !concerns_the_bucket(command) {
+        if is_ignored || !concerns_the_bucket(command) {
             // Work that is left over is done by the next command.
             return Ok(outcome);
         }
