@@ -41,6 +41,8 @@ pub(super) struct BallastReplica {
     has_groups: bool,
     /// How many scans have stepped over many tombstones since the last checkpoint, by the prefix of their index.
     long_walks: BTreeMap<Vec<u8>, usize>,
+    /// Whether a purge has yet to tell the dependents of the tasks that it has removed.
+    is_purge_unfinished: bool,
 }
 
 impl BallastReplica {
@@ -50,6 +52,7 @@ impl BallastReplica {
             loaded: BTreeSet::new(),
             has_groups,
             long_walks: BTreeMap::new(),
+            is_purge_unfinished: false,
         }
     }
 
@@ -61,9 +64,10 @@ impl BallastReplica {
 
         // These have to look at every task or event, and do so in portions of a fixed size.
         let follows_clock = was_moving || clock != self.replica.machine.time().ahead_ms();
-        let sweeps_queue =
-            commands.iter().any(|command| matches!(command, Command::Purge(_) | Command::Erase(_)));
+        let sweeps_queue = self.is_purge_unfinished
+            || commands.iter().any(|command| matches!(command, Command::Purge(_) | Command::Erase(_)));
         let is_exempt = follows_clock || sweeps_queue;
+        self.is_purge_unfinished = sweeps_queue && self.has_endings();
 
         // A command can name many tasks, and may look up each in several rows. An id has 16 bytes.
         let command_bytes: usize = commands.iter().map(|command| crate::encode(command).len()).sum();
@@ -95,6 +99,11 @@ impl BallastReplica {
                 self.load(queue);
             }
         }
+    }
+
+    fn has_endings(&self) -> bool {
+        let mut buckets = self.replica.machine.buckets.iter().flatten();
+        buckets.any(|bucket| bucket.has_endings(&self.replica.rows).expect("reads"))
     }
 
     /// Adds the ballast of a queue. Its ids come from a distant range, so that later tasks get the ids that the
