@@ -164,7 +164,7 @@ async fn p18_an_orphaned_ack_frees_its_request_during_an_outage() {
     let mut work = Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[]).await;
     let begin = work.until(|reply| reply.begin.pop()).await;
 
-    (1..3).for_each(|other| cluster.hosts[other].kill());
+    (1..3).for_each(|other| cluster.hosts[other].stop());
     work.say(v1::WorkRequest { goodbye: true, ..ack(&begin, RESULT_BYTES) }).await;
     work.end().await.expect("ends well");
 
