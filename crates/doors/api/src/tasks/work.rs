@@ -15,11 +15,11 @@
 //! | its connection breaks | keep their leases, or go to others after the queue's takeover delay |
 //! | this host stops, refuses it, or cannot reach a leader | the same, but not within ten seconds |
 
+mod backpressure;
 mod convert;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -28,7 +28,7 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
-use z4_port::{ApiContext, ClientConnection, MessageStream, RequestAborted, protocol};
+use z4_port::{ApiContext, ClientConnection, MessagePermit, MessageStream, RequestAborted, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::work_request::finished::Outcome;
@@ -43,6 +43,7 @@ use z4_worker::dispatch::{HandlerId, RunId, WORKER_QUEUES_MAX, WorkerInstruction
 use super::consumer_counts::{ConsumerCounts, CountedConsumer, QUIET_SECONDS_MAX};
 use super::pull::silence;
 use crate::convert::pb_duration;
+use backpressure::HeldRequests;
 
 /// An idle stream gets an empty reply so often. A worker leaves after four seconds of silence.
 const HEARTBEAT: Duration = Duration::from_millis(1_500);
@@ -66,6 +67,7 @@ struct Stream {
     link: Option<ClientConnection>,
     worker: WorkerSession,
     unsent: VecDeque<WorkerInstruction<Delivery>>,
+    held_requests: HeldRequests,
     member: CountedConsumer,
     /// The fingerprint of each handler that takes tasks.
     fingerprints: BTreeMap<u32, u64>,
@@ -126,7 +128,7 @@ async fn serve(
         Err(failure) => return fail(Some(failure)).await,
     };
 
-    let End(how, failure) = match stream.take(first, Arc::new(memory)) {
+    let End(how, failure) = match stream.take(first, memory) {
         Ok(()) => stream.converse(&mut requests, &replies).await,
         Err(end) => end,
     };
@@ -159,6 +161,7 @@ impl Stream {
             link,
             worker,
             unsent: VecDeque::new(),
+            held_requests: HeldRequests::default(),
             member: crowds.join(String::new()),
             fingerprints: BTreeMap::new(),
             allows_quiet: open.allows_quiet,
@@ -206,6 +209,12 @@ impl Stream {
                 silent.set(silence(self.link.clone(), allowed));
             }
 
+            // While we don't read, the worker cannot be heard. Its silence starts over afterwards.
+            let is_paused = self.held_requests.must_pause(&self.session);
+            if is_paused {
+                silent.set(silence(self.link.clone(), allowed));
+            }
+
             tokio::select! {
                 () = &mut stopping => return End(DisconnectReason::Displaced, Some(z4_host::Error::Stopping.into())),
                 Ok(place) = replies.reserve(), if owes_reply || !self.unsent.is_empty() => {
@@ -216,9 +225,10 @@ impl Stream {
                     owes_reply = false;
                     heartbeat.as_mut().reset(Instant::now() + quiet + HEARTBEAT);
                 }
-                request = requests.next(), if self.unsent.len() < UNSENT_MAX => {
+                () = self.held_requests.until_room(&self.session), if is_paused => {}
+                request = requests.next(), if !is_paused && self.unsent.len() < UNSENT_MAX => {
                     let taken = match request {
-                        Ok(Some((request, memory))) => self.take(request, Arc::new(memory)),
+                        Ok(Some((request, memory))) => self.take(request, memory),
                         other => Err(End::after(other.err())),
                     };
                     if let Err(end) = taken {
@@ -232,13 +242,14 @@ impl Stream {
                     Err(failure) => return End(DisconnectReason::Displaced, Some(failure)),
                 },
                 () = &mut heartbeat, if !owes_reply => owes_reply = true,
-                why = &mut silent => return End(DisconnectReason::Silent, Some(why)),
+                why = &mut silent, if !is_paused => return End(DisconnectReason::Silent, Some(why)),
             }
         }
     }
 
     /// Handles a request. Its `memory` stays counted until its outcomes are stored.
-    fn take(&mut self, request: v1::WorkRequest, memory: Arc<dyn Send + Sync>) -> Result<(), End> {
+    fn take(&mut self, request: v1::WorkRequest, memory: Option<MessagePermit>) -> Result<(), End> {
+        let memory = self.held_requests.hold(memory);
         let v1::WorkRequest { open, handlers, begun, progress, finished, goodbye } = request;
         if open.is_some() {
             return Err(protocol("this stream is already open").into());
@@ -259,7 +270,7 @@ impl Stream {
                 self.worker.warn_of_refused_ack(reason);
                 self.unsent.push_back(WorkerInstruction::AckRefused(run));
             }
-            self.worker.finished(run, verdict, report, Arc::clone(&memory))?;
+            self.worker.finished(run, verdict, report, memory.clone())?;
         }
         if goodbye { Err(End(DisconnectReason::Goodbye, None)) } else { Ok(()) }
     }

@@ -112,6 +112,36 @@ async fn a_second_stream_replaces_the_first_and_a_goodbye_does_not_overtake_an_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p10_a_burst_of_outcomes_that_exceeds_the_request_pool_is_read_as_it_is_stored() {
+    const POOL_BYTES: usize = 8 << 20;
+    const RESULT_BYTES: usize = 60_000;
+    const TASKS: usize = 2 * POOL_BYTES / RESULT_BYTES;
+
+    let z4 = Served::start().await;
+    let pool = z4.host.session().service().pool(z4_host::PoolKind::Requests).clone();
+    pool.resize(POOL_BYTES);
+    client(&z4).create_batch("mail", vec![z4_client::NewTask::new(""); TASKS]).await.expect("are created");
+    let wide = Handler { concurrency: TASKS as u32, ..handler(1, "mail") };
+    let mut work = Work::open(z4.channel.clone(), None, vec![wide], &[]).await;
+    let begins = work.until(|reply| (reply.begin.len() == TASKS).then(|| reply.begin.clone())).await;
+
+    let frozen = z4.freeze().await;
+    let requests = work.requests.clone();
+    tokio::spawn(async move {
+        for begin in &begins {
+            drop(requests.send(ack(begin, RESULT_BYTES)).await);
+        }
+    });
+    until("the host has begun to read them", async || pool.used() > 1 << 20 || pool.refusals() > 0).await;
+    for _ in 0..2 {
+        work.replies.message().await.expect("the stream stays open").expect("a heartbeat");
+    }
+
+    drop(frozen);
+    work.until(|reply| (reply.confirmed.len() == TASKS).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bad_handler_ends_alone_and_a_bad_stream_as_a_whole() {
     let z4 = Served::start().await;
     let mut work =
