@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// requestBytes is the size at which a message is full. That leaves ample room for the last outcome.
-	requestBytes = 1 << 20
+	// requestBytes is the size at which a message is full. Each has to pass even a slow link within ten seconds.
+	requestBytes = 64 << 10
 	// greetingBytesMax lets the first message pass a slow link within seconds. The host is silent until it has that.
 	greetingBytesMax = 32 << 10
 	// goodbyeMax is how long we wait for the host to end the stream. All outcomes are stored by then.

@@ -16,7 +16,6 @@ const CHUNKS_MAX: usize = 256;
 const CHUNK_BYTES: usize = 64 << 10;
 /// Less than the header of a frame of HTTP/2.
 const PIECE_BYTES: usize = 7;
-const NARROW_BYTE_TIME: Duration = Duration::from_micros(8);
 
 /// What the network does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -33,6 +32,18 @@ pub(crate) enum Network {
     Delays(Duration),
     /// Each direction carries a megabit a second.
     Narrow,
+    /// Each direction carries half a megabit a second, so a megabyte takes longer than a host waits for one message.
+    Crawling,
+}
+
+impl Network {
+    fn byte_time(self) -> Option<Duration> {
+        match self {
+            Self::Narrow => Some(Duration::from_micros(8)),
+            Self::Crawling => Some(Duration::from_micros(16)),
+            _ => None,
+        }
+    }
 }
 
 /// See the documentation of the module. Dropping it closes its port and its connections.
@@ -169,9 +180,9 @@ fn deliver(chunks: mpsc::Receiver<Chunk>, mut to: &TcpStream) -> io::Result<()> 
             return to.shutdown(Shutdown::Write);
         }
         for piece in bytes.chunks(if network == Network::Splits { PIECE_BYTES } else { CHUNK_BYTES }) {
-            if network == Network::Narrow {
+            if let Some(byte_time) = network.byte_time() {
                 // This sleep is the link's bandwidth limit.
-                std::thread::sleep(NARROW_BYTE_TIME * piece.len() as u32);
+                std::thread::sleep(byte_time * piece.len() as u32);
             }
             to.write_all(piece)?;
         }

@@ -12,8 +12,8 @@ const OFFER_MS = 200;
 // How long a closing handler waits for its outcomes to be stored. That outlasts an election, or a proxy that needs
 // ten seconds to restart.
 const CONFIRM_MS = 15_000;
-// A message of this size is full. That leaves ample room for the last outcome.
-const REQUEST_BYTES = 1 << 20;
+// A message of this size is full. It is small, because each has to pass even a slow link within ten seconds.
+const REQUEST_BYTES = 64 << 10;
 /** The host is silent until it has the first message, which must therefore pass a slow link within seconds. */
 const GREETING_BYTES_MAX = 32 << 10;
 

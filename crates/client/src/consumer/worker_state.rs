@@ -27,8 +27,8 @@ use crate::{Error, StopReason, Task, random};
 
 /// How long a run may wait before another worker should get it.
 const WAIT_MAX: Duration = Duration::from_millis(z4_worker::READY_WAIT_MAX.0);
-/// A request of this size is full. That leaves room for the largest outcome.
-const REQUEST_BYTES: usize = 1 << 20;
+/// A request of this size is full. It is small, because each has to pass even a slow link within ten seconds.
+const REQUEST_BYTES: usize = 64 << 10;
 /// The host is silent until it has the first request, which must therefore pass a slow link within seconds.
 const FIRST_REQUEST_BYTES_MAX: usize = 32 << 10;
 

@@ -41,8 +41,9 @@ pub(super) async fn the_answer_to_a_push_is_lost(test: &TestCase<'_>) -> Result<
 
 /// A host is silent until it has the first message of a stream, so that message must be small.
 pub(super) async fn large_outcomes_are_repeated_over_a_narrow_link(test: &TestCase<'_>) -> Result<()> {
-    /// Enough that uploading their results outlasts the worker's timeout for a silent host.
-    const TASKS: usize = 16;
+    /// Enough that uploading their results outlasts the worker's timeout for a silent host, and the host's timeout for
+    /// one message.
+    const TASKS: usize = 14;
 
     let proxy = test.proxy().await?;
     let mut worker = test.worker_at(&proxy.address, TASKS).await?;
@@ -54,7 +55,7 @@ pub(super) async fn large_outcomes_are_repeated_over_a_narrow_link(test: &TestCa
     let before = proxy.requests();
     worker.open_gate().await?;
     WAIT.until("the worker sends its acks", async || proxy.requests() > before).await?;
-    proxy.cut_to(Network::Narrow);
+    proxy.cut_to(Network::Crawling);
     test.done_once(&worker, &ids).await
 }
 
