@@ -529,12 +529,11 @@ impl WorkerSession {
             if !ack.is_in_request() {
                 return;
             }
-            match self.memory.take_for_ack(bytes) {
-                Some(permit) => ack.keep(permit),
-                None => {
-                    ack.shed();
-                    self.shed_at = Some(now);
-                }
+            if ack.has_contents() && !self.memory.has_room_for_ack(bytes) {
+                ack.shed();
+                self.shed_at = Some(now);
+            } else {
+                ack.keep(self.memory.take_for_outcome(bytes));
             }
         };
         self.dispatcher.visit_waiting_acks(key, &mut keep_or_shed);

@@ -70,15 +70,16 @@ impl WorkerMemory {
         Ok(())
     }
 
-    /// Reserves memory for a waiting ack's result and follow-ups, unless that would leave the user's workers only a
-    /// few tasks each.
-    pub(super) fn take_for_ack(&self, bytes: usize) -> Option<PoolPermit> {
-        let claim = self.permit.claim();
-        self.pool.has_room_within(claim, bytes, WAITING_ACKS_PERCENT).then(|| {
-            let mut permit = self.pool.nothing(claim);
-            permit.force(bytes);
-            permit
-        })
+    /// Returns whether a waiting ack can be kept without leaving the user's workers only a few tasks each.
+    pub(super) fn has_room_for_ack(&self, bytes: usize) -> bool {
+        self.pool.has_room_within(self.permit.claim(), bytes, WAITING_ACKS_PERCENT)
+    }
+
+    /// Charges the memory of an outcome that is kept.
+    pub(super) fn take_for_outcome(&self, bytes: usize) -> PoolPermit {
+        let mut permit = self.pool.nothing(self.permit.claim());
+        permit.force(bytes);
+        permit
     }
 
     /// Returns whether the user's memory usage is low enough that its workers aren't throttled.

@@ -37,6 +37,11 @@ impl Outcome {
         matches!(self.memory, OutcomeMemory::InRequest { .. })
     }
 
+    /// Returns whether it has a result or follow-ups. Other outcomes are small, so shedding them would gain nothing.
+    pub(super) fn has_contents(&self) -> bool {
+        matches!(self.verdict, LeaseVerdict::AckWith { .. } | LeaseVerdict::AckThen { .. })
+    }
+
     pub(super) fn is_shed(&self) -> bool {
         matches!(self.memory, OutcomeMemory::Shed)
     }

@@ -28,6 +28,16 @@ impl Secured {
         z4_proto::gather::secured_channel(&endpoint.expect("an address"), &host.client_tls())
     }
 
+    /// Takes so much of a user's share of `stream_bytes` that no waiting ack fits.
+    async fn fill_stream_memory(&self, token: &str) -> z4_host::PoolPermit {
+        let service = self.hosts[0].session().service().clone();
+        let user = service.login(&encrypted(), Some(token.as_bytes())).await.expect("logs in");
+        let pool = service.pool(PoolKind::StreamMemory);
+        let mut ballast = pool.nothing(user.claim().to(z4_host::ClaimPurpose::Load));
+        ballast.force(pool.size() / 4 * 3);
+        ballast
+    }
+
     async fn lease_next(&self) -> TaskId {
         let leased =
             self.admin.lease(LeaseOptions { wait: TIMEOUT / 4, ..LeaseOptions::one("mail/a") }).await;
@@ -138,10 +148,7 @@ async fn p18_a_waiting_ack_without_memory_frees_its_request_and_is_sent_again() 
     let begin = first.until(|reply| reply.begin.pop()).await;
 
     let service = cluster.hosts[0].session().service().clone();
-    let ann = service.login(&encrypted(), Some(token.as_bytes())).await.expect("logs in");
-    let pool = service.pool(PoolKind::StreamMemory);
-    let mut ballast = pool.nothing(ann.claim().to(z4_host::ClaimPurpose::Load));
-    ballast.force(pool.size() / 4 * 3);
+    let ballast = cluster.fill_stream_memory(&token).await;
 
     send_waiting_ack(&mut first, &begin).await;
     assert!(service.pool(PoolKind::Requests).used() < LARGE_RESULT);
@@ -154,24 +161,33 @@ async fn p18_a_waiting_ack_without_memory_frees_its_request_and_is_sent_again() 
     cluster.assert_succeeds_once(id).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn p18_an_orphaned_ack_frees_its_request_during_an_outage() {
-    const RESULT_BYTES: usize = 60_000;
-
+/// Leaves an ack to a host that has lost the majority, and checks that its request is freed and that it is stored.
+async fn orphan_ack_during_outage(result_bytes: usize, is_memory_low: bool) {
     let mut cluster = Secured::start(3).await;
     let id = cluster.push("mail/a").await;
     let token = cluster.add_ann(&["consumer"]).await;
     let mut work = Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[]).await;
     let begin = work.until(|reply| reply.begin.pop()).await;
+    let _ballast = if is_memory_low { Some(cluster.fill_stream_memory(&token).await) } else { None };
 
     (1..3).for_each(|other| cluster.hosts[other].stop());
-    work.say(v1::WorkRequest { goodbye: true, ..ack(&begin, RESULT_BYTES) }).await;
+    work.say(v1::WorkRequest { goodbye: true, ..ack(&begin, result_bytes) }).await;
     work.end().await.expect("ends well");
 
     let service = cluster.hosts[0].session().service().clone();
-    until("the request is freed", async || service.pool(PoolKind::Requests).used() < RESULT_BYTES).await;
+    until("the request is freed", async || service.pool(PoolKind::Requests).used() == 0).await;
     cluster.hosts[1].start();
     cluster.assert_succeeds_once(id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p18_an_orphaned_ack_frees_its_request_during_an_outage() {
+    orphan_ack_during_outage(LARGE_RESULT, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_orphaned_ack_without_a_result_is_never_shed() {
+    orphan_ack_during_outage(0, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
