@@ -19,7 +19,7 @@ const (
 	placesMax = 10_000
 	leaseMin  = 100 * time.Millisecond
 	leaseMax  = 12 * time.Hour
-	// confirmMax is how long a stopping consumer waits for its outcomes to be stored. That outlasts an election, or a
+	// confirmMax is how long a stopping consumer waits for the next confirmation. That outlasts an election, or a
 	// proxy that needs ten seconds to restart.
 	confirmMax = 15 * time.Second
 )
@@ -125,7 +125,7 @@ func (c *Client) consume(ctx context.Context, sources []Source, handler Handler,
 	worker.locked(func() { worker.drain(consumer, nil) })
 	worker.await(consumer, consumer.drainTimeout, func() bool { return consumer.running == 0 })
 	worker.giveBack(consumer)
-	worker.await(consumer, confirmMax, func() bool { return consumer.kept == 0 || consumer.err != nil })
+	worker.awaitConfirmations(consumer)
 	return worker.remove(consumer)
 }
 

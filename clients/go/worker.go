@@ -80,21 +80,33 @@ func (w *worker) add(c *consumer) bool {
 	return true
 }
 
-// await waits until something is true of a consumer, or the time is up.
-func (w *worker) await(c *consumer, timeout time.Duration, condition func() bool) {
+// await waits until something is true of a consumer, and reports whether that happened in time.
+func (w *worker) await(c *consumer, timeout time.Duration, condition func() bool) bool {
 	expired := time.After(timeout)
 	for {
 		var isMet bool
 		w.locked(func() { isMet = condition() })
 		if isMet {
-			return
+			return true
 		}
 
 		select {
 		case <-c.changed:
 		case <-expired:
-			return
+			return false
 		}
+	}
+}
+
+// awaitConfirmations waits until all outcomes of a consumer are confirmed, or none has been for confirmMax.
+func (w *worker) awaitConfirmations(c *consumer) {
+	kept, isDone := math.MaxInt, false
+	hasProgressed := func() bool {
+		before := kept
+		kept, isDone = c.kept, c.kept == 0 || c.err != nil
+		return isDone || kept < before
+	}
+	for !isDone && w.await(c, confirmMax, hasProgressed) {
 	}
 }
 

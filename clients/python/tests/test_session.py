@@ -185,6 +185,22 @@ def test_a_stopping_consumer_gives_up_15_seconds_after_its_last_function() -> No
     assert (rig.session.consumers, rig.consumer.counts) == ({}, Counts(delivered=1, unsettled=1))
 
 
+def test_each_confirmation_gives_a_stopping_consumer_another_15_seconds() -> None:
+    rig = Rig()
+    rig.begin(1, 2)
+    while run := rig.take():
+        rig.finish(run)
+    rig.session.drain(rig.consumer, rig.now)
+    rig.step()
+    rig.step(14)
+    rig.hear(confirmed=[1])
+    rig.step()
+    rig.step(14)
+    assert rig.session.consumers
+    rig.step(1)
+    assert (rig.session.consumers, rig.consumer.counts) == ({}, Counts(delivered=2, acked=1, unsettled=1))
+
+
 def test_the_next_host_gets_the_ack_of_a_consumer_that_has_given_up() -> None:
     rig = Rig()
     rig.session.add([Passive(rules("other"), Slots(1, rules("other").total, lambda: None))], rig.now)

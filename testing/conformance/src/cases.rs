@@ -107,7 +107,8 @@ pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
         cases.push(case!(One, handlers::a_pattern_serves_2000_queues_and_warns_of_more));
         cases.push(case!(One, failure_attribution::a_poison_task_dies_alone_when_its_leases_expire));
         cases.push(case!(One, shutdown::a_stopping_worker_waits_for_its_proxy));
-        cases.push(case!(One, shutdown::a_stopping_worker_finishes_uploading_its_acks));
+        cases.push(case!(One, shutdown::a_stopping_worker_reconnects_during_a_long_upload));
+        cases.push(case!(Secured, shutdown::a_stopping_worker_finishes_uploading_waiting_acks));
         for kind in [ProxyKind::NginxTcp, ProxyKind::HaproxyTcp] {
             cases.push(case!(Secured, real_proxies::tasks_outlive_a_reload_and_a_restart).behind(kind));
         }

@@ -30,8 +30,8 @@ from z4.v1 import workers_pb2 as pb
 log = logging.getLogger("z4")
 
 CONFIRM_TIMEOUT = 15.0
-"""How many seconds a stopping consumer waits for confirmations after its last function. That outlasts an election, or a
-proxy that needs ten seconds to restart."""
+"""How many seconds a stopping consumer waits for each further confirmation after its last function. That outlasts an
+election, or a proxy that needs ten seconds to restart."""
 PARTING_TIMEOUT = 2.0
 """How many seconds we wait for the host to give back what it has fetched ahead. It does that without us, too."""
 IDLE_PARTING_TIMEOUT = 0.25
@@ -220,7 +220,9 @@ class Session:
         run = self.runs.pop(number, None)
         if run:
             self._reports.discard(run)
-            self.consumers[run.handler].count(run, is_confirmed)
+            consumer = self.consumers[run.handler]
+            consumer.count(run, is_confirmed)
+            consumer.give_up_at = math.inf
 
     def _ended(self, ended: pb.WorkReply.Ended, now: float) -> None:
         if ended.handler in self._parting:

@@ -179,8 +179,13 @@ class Worker:
         if self.is_inherited or not self._link.say_goodbye(time.monotonic()):
             return
         until = self.session.leave_by(time.monotonic())
-        while self._link.stream and (left := min(until, self._link.silent_at()) - time.monotonic()) > 0:
-            self._handle_events(left)
+        while self._link.stream:
+            now, wake_at = time.monotonic(), min(until, self._link.silent_at())
+            if wake_at <= now:
+                return
+            self._handle_events(wake_at - now)
+            if time.monotonic() > wake_at + WAIT_MAX:
+                self._catch_up()
 
     def _handle_events(self, timeout: float) -> bool:
         """Waits for an event, and handles all that are there. Returns whether there was one."""

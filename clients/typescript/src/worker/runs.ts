@@ -9,7 +9,7 @@ import { type Begin, type HandlerSpec, type Open, type Outcome, type Reply, Requ
 
 // How long a run may wait before another worker should get it (workers.proto).
 const OFFER_MS = 200;
-// How long a closing handler waits for its outcomes to be stored. That outlasts an election, or a proxy that needs
+// How long a closing handler waits for the next confirmation. That outlasts an election, or a proxy that needs
 // ten seconds to restart.
 const CONFIRM_MS = 15_000;
 // A message of this size is full. It is small, because each has to pass even a slow link within ten seconds.
@@ -233,7 +233,9 @@ export class Runs {
     this.#byNumber.delete(run.number);
     this.#bySerial.delete(run.serial);
     this.#unsent.delete(run);
-    this.#handlers.get(run.handler)?.runs.delete(run);
+
+    const handler = this.#handlers.get(run.handler);
+    if (handler?.runs.delete(run)) handler.giveUpAt = undefined;
   }
 
   #end(handler: Handler | undefined, failure?: Failure): void {

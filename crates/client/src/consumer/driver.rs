@@ -27,9 +27,9 @@ use super::{
 };
 use crate::{Error, Task, trace};
 
-/// How long to wait for the last confirmations: this many times the client's deadline for a call.
+/// How long a drain waits for the next confirmation: this many times the client's deadline for a call.
 const DRAIN_DEADLINES: u32 = 2;
-/// The least time to wait for them. It outlasts a proxy that needs ten seconds to restart.
+/// The least time to wait for it. That outlasts a proxy that needs ten seconds to restart.
 const CONFIRM_MIN: Duration = Duration::from_secs(15);
 /// The time for sending the goodbye, if waiting for the host has used up [`GOODBYE_MAX`].
 const GOODBYE_MIN: Duration = Duration::from_millis(100);
@@ -54,6 +54,8 @@ pub(super) struct Driver<H> {
     has_cut_off: bool,
     /// Once the consumer drains: when it ends, even if no host answers.
     give_up_at: Option<Instant>,
+    /// How many runs were unsettled at the last step of the drain.
+    unsettled: u64,
     /// While it drains and has no runs: when it ends, even if the host has not ended the handler.
     leave_at: Option<Instant>,
 }
@@ -102,6 +104,7 @@ where
             cut_off_at: None,
             has_cut_off: false,
             give_up_at: None,
+            unsettled: 0,
             leave_at: None,
         }
     }
@@ -171,6 +174,9 @@ where
         // The drain timeout is for handlers, so whoever has stopped the consumer does not wait for it once they end.
         let confirming = CONFIRM_MIN.max(self.options.client.timeout() * DRAIN_DEADLINES);
         let give_up_at = self.give_up_at.get_or_insert(cut_off_at + confirming);
+        if news.counts.unsettled < std::mem::replace(&mut self.unsettled, news.counts.unsettled) {
+            *give_up_at = (now + confirming).max(*give_up_at);
+        }
         if is_stopped && news.running == 0 {
             *give_up_at = (now + confirming).min(*give_up_at);
         }

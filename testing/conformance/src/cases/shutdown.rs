@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use z4_client::{NewTask, TaskId, TaskState};
+use z4_client::{NewTask, Quota, TaskId, TaskState};
 use z4_testkit::{ReservedPort, Signal};
 
+use super::security::{create_user, own_secret};
 use crate::process_group::signal_group;
 use crate::program::TIMEOUT_VARIABLE;
 use crate::proxy::{Network, Proxy};
-use crate::remote_program::WAIT;
+use crate::remote_program::{RemoteProgram, WAIT};
 use crate::test_case::{TestCase, doing, summary};
 
 pub(super) async fn sigterm_for_the_process_group_counts_no_failure(test: &TestCase<'_>) -> Result<()> {
@@ -87,12 +88,40 @@ pub(super) async fn a_stopping_worker_waits_for_its_proxy(test: &TestCase<'_>) -
     Ok(())
 }
 
-pub(super) async fn a_stopping_worker_finishes_uploading_its_acks(test: &TestCase<'_>) -> Result<()> {
-    /// Uploading their results takes 22 s, and a stopping worker waits only 15 s for confirmations.
+pub(super) async fn a_stopping_worker_reconnects_during_a_long_upload(test: &TestCase<'_>) -> Result<()> {
+    let proxy = test.proxy().await?;
+    let (mut worker, ids) = stop_during_long_upload(test, &proxy, &proxy.address).await?;
+    test.counts("most acks have arrived", |stats| stats.leased <= 10).await?;
+    proxy.cut();
+
+    worker.ends().await?;
+    proxy.cut();
+    test.done_once(&worker, &ids).await
+}
+
+/// These acks are never confirmed, so the worker cannot tell from the host's replies that its upload makes progress.
+pub(super) async fn a_stopping_worker_finishes_uploading_waiting_acks(test: &TestCase<'_>) -> Result<()> {
+    let token = create_user(test, Some(Quota { bytes: 1, ..Quota::default() })).await?;
+    let proxy = test.proxy().await?;
+    let target = format!("{token}@{}?ca={}", proxy.address, own_secret(test)?.ca_hash());
+    let (mut worker, ids) = stop_during_long_upload(test, &proxy, &target).await?;
+
+    // A real network would not keep delivering what the proxy has buffered.
+    worker.ends().await?;
+    proxy.cut();
+    test.admin.set_quota(&test.queue, Quota::default()).await?;
+    test.done_once(&worker, &ids).await
+}
+
+/// Sends SIGTERM to a worker that needs 22 s to upload its results. It waits only 15 s for a confirmation.
+async fn stop_during_long_upload(
+    test: &TestCase<'_>,
+    proxy: &Proxy,
+    target: &str,
+) -> Result<(RemoteProgram, Vec<TaskId>)> {
     const TASKS: usize = 44;
 
-    let proxy = test.proxy().await?;
-    let mut command = test.command(&proxy.address);
+    let mut command = test.command(target);
     command.env(TIMEOUT_VARIABLE, "5000");
     let mut worker = test.start(command).await?;
     worker.work(test.handler(TASKS)).await?;
@@ -101,11 +130,8 @@ pub(super) async fn a_stopping_worker_finishes_uploading_its_acks(test: &TestCas
 
     proxy.set(Network::Narrow);
     worker.open_gate().await?;
-    worker.terminate().await?;
-
-    // A real network would not keep delivering what the proxy has buffered.
-    proxy.cut();
-    test.done_once(&worker, &ids).await
+    worker.process.signal(Signal::TERM)?;
+    Ok((worker, ids))
 }
 
 async fn is_given_back(test: &TestCase<'_>, id: TaskId) -> Result<()> {
