@@ -99,6 +99,8 @@ pub struct WorkerSession {
     orphaned_at: Option<Millis>,
     /// When we last had to shed a waiting ack for lack of memory.
     shed_at: Option<Millis>,
+    /// Whether new outcomes are copied out of their requests.
+    copies_outcomes: bool,
 
     /// The queues that match the patterns. `None` before the first search has ended.
     found: Option<BTreeSet<QueueName>>,
@@ -149,6 +151,7 @@ impl WorkerSession {
             failures: BTreeMap::new(),
             orphaned_at: None,
             shed_at: None,
+            copies_outcomes: false,
             found: None,
             search: None,
             awaiting_search: BTreeSet::new(),
@@ -252,6 +255,12 @@ impl WorkerSession {
         }
     }
 
+    /// Sets whether [`WorkerSession::finished`] frees a request at once, provided that `stream_bytes` has room for a
+    /// copy of the outcome.
+    pub fn set_copies_outcomes(&mut self, copies_outcomes: bool) {
+        self.copies_outcomes = copies_outcomes;
+    }
+
     /// Notes that a run has ended with a valid ack, nack or release. `memory` is kept until that is stored.
     ///
     /// # Errors
@@ -284,15 +293,13 @@ impl WorkerSession {
         let report_bytes =
             report.output.as_ref().map_or(0, |output| output.stack_trace.len() + output.log.len());
 
-        let bytes = verdict_bytes + report_bytes;
+        let (bytes, run_micros) = (verdict_bytes + report_bytes, report.run_micros);
 
-        let finished = FinishedRun {
-            ending,
-            run_micros: report.run_micros,
-            bytes,
-            outcome: Outcome::new(verdict, report, memory),
-        };
-        self.dispatcher.finished(run, finished, self.now());
+        let mut outcome = Outcome::new(verdict, report, memory);
+        if self.copies_outcomes && self.memory.has_room_for_ack(bytes) {
+            outcome.keep(self.memory.take_for_outcome(bytes));
+        }
+        self.dispatcher.finished(run, FinishedRun { ending, run_micros, bytes, outcome }, self.now());
         Ok(())
     }
 
@@ -314,6 +321,9 @@ impl WorkerSession {
             _ => false,
         };
         if keeps_acks {
+            if how == DisconnectReason::Broken {
+                self.subscriptions.stop_opening();
+            }
             self.store_orphaned_acks().await;
         }
 

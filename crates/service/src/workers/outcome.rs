@@ -1,8 +1,8 @@
 //! A run's outcome, and the memory that it takes until it is stored.
 //!
-//! An outcome is normally stored at once, so it stays in the buffer of its request. An ack that has to wait for room is
-//! either *kept* in the pool `stream_bytes`, or *shed* if that is low. The worker still has a shed ack, and sends it
-//! again on its next stream. Until then, we keep only its lease.
+//! An outcome is normally stored at once, so it stays in the buffer of its request. During a burst, it is *kept* in the
+//! pool `stream_bytes` instead. So is an ack that has to wait for room, or it is *shed* if that pool is low. The worker
+//! still has a shed ack, and sends it again on its next stream. Until then, we keep only its lease.
 //!
 //! Sources: ADR-0092.
 

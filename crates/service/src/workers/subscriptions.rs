@@ -130,6 +130,7 @@ pub(super) struct Subscriptions {
     backed_up_at: Option<Instant>,
     /// Whether the tasks of shed acks are released, because no worker is left to send those acks again.
     pub(super) releases_shed_acks: bool,
+    may_open: bool,
 
     subscriptions: BTreeMap<SubscriptionKey, Subscription>,
     opening: FuturesUnordered<Abortable<Call<(Consumer, DeliveryStream)>>>,
@@ -149,6 +150,7 @@ impl Subscriptions {
             owed_credit: BTreeMap::new(),
             backed_up_at: None,
             releases_shed_acks: false,
+            may_open: true,
             subscriptions: BTreeMap::new(),
             opening: FuturesUnordered::new(),
             settling: FuturesUnordered::new(),
@@ -165,6 +167,7 @@ impl Subscriptions {
     ) {
         let consumer = self.subscriptions.get(&key).and_then(|subscription| subscription.consumer.as_ref());
         match request {
+            LeaderRequest::Open { .. } if !self.may_open => {}
             LeaderRequest::Open { queue, held, priority } => self.open(
                 key,
                 queue,
@@ -214,6 +217,15 @@ impl Subscriptions {
 
     pub(super) fn is_throttled(&self) -> bool {
         !self.owed_credit.is_empty()
+    }
+
+    /// Opens no more consumers, because the worker may have moved to another host. A new leader would not know that we
+    /// are outdated, and would take back the leases that the worker has received since.
+    pub(super) fn stop_opening(&mut self) {
+        self.may_open = false;
+        for (_, opening) in self.subscriptions.extract_if(.., |_, each| each.consumer.is_none()) {
+            opening.abort.abort();
+        }
     }
 
     /// Closes all consumers. Tasks that were not taken from them are given back.

@@ -1,8 +1,11 @@
-//! Stops reading a worker's requests while too many of its outcomes are unstored.
+//! Keeps a burst of outcomes from filling the pool for requests.
 //!
 //! An outcome keeps the memory of its request until it is stored. After a reconnect, a worker sends all its unconfirmed
 //! outcomes at once. If we read them faster than we store them, the pool `request_bytes` would refuse one and end the
 //! stream, and the next stream would end the same way.
+//!
+//! So during a burst, outcomes are copied to the much larger pool `stream_bytes`. Only if that is full too do we stop
+//! reading, because the outcomes that wait behind the burst can then miss their time limits.
 //!
 //! # Invariants
 //! - A stream waits only for its own requests, so streams cannot wait for each other.
@@ -13,10 +16,10 @@ use tokio::sync::watch;
 use z4_port::MessagePermit;
 use z4_service::{ClaimPurpose, PoolKind, Session};
 
-/// A stream that holds less is always read, so that the user's other calls don't slow down its acks.
-const HELD_BYTES_MIN: usize = 1 << 20;
-/// Above that, it is read only while its user holds at most this much of its share. The pool refuses new messages from
-/// 50% on. We don't pause sooner, because outcomes for a slow shard then hold up those for other shards.
+/// A stream is in a burst if its requests hold more than this.
+const BURST_BYTES: usize = 1 << 20;
+/// During a burst, it is read only while its user holds at most this much of its share of `request_bytes`. The pool
+/// refuses new messages from 50% on.
 const SHARE_PERCENT_MAX: usize = 25;
 
 /// How much memory the requests of one stream still hold.
@@ -38,13 +41,17 @@ impl HeldRequests {
         Arc::new(request)
     }
 
+    pub(super) fn is_burst(&self) -> bool {
+        *self.bytes.borrow() > BURST_BYTES
+    }
+
     /// Returns whether the stream's next request has to wait.
     pub(super) fn must_pause(&self, session: &Session) -> bool {
         let has_room = || {
             let claim = session.claim().to(ClaimPurpose::Load);
             session.service().pool(PoolKind::Requests).has_room_within(claim, 0, SHARE_PERCENT_MAX)
         };
-        *self.bytes.borrow() >= HELD_BYTES_MIN && !has_room()
+        self.is_burst() && !has_room()
     }
 
     /// Waits until a request has been freed, and the next one may be read.

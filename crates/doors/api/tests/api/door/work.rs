@@ -4,6 +4,7 @@ use prost::Message as _;
 use v1::work_reply::Begin;
 use v1::work_request::{Finished, Handler, Open, Run, Source, finished};
 use v1::workers_client::WorkersClient;
+use z4_host::PoolKind;
 
 use super::*;
 
@@ -111,16 +112,15 @@ async fn a_second_stream_replaces_the_first_and_a_goodbye_does_not_overtake_an_o
     assert!(dead.last_error.contains("its result cannot be stored"), "{}", dead.last_error);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p10_a_burst_of_outcomes_that_exceeds_the_request_pool_is_read_as_it_is_stored() {
+/// Freezes the shards, and sends them outcomes of twice the size of the request pool, followed by a bad handler.
+/// Returns the stream, the value that keeps the shards frozen, and the number of outcomes.
+async fn send_burst(z4: &Served) -> (Work, std::sync::mpsc::Sender<()>, usize) {
     const POOL_BYTES: usize = 8 << 20;
     const RESULT_BYTES: usize = 60_000;
     const TASKS: usize = 2 * POOL_BYTES / RESULT_BYTES;
 
-    let z4 = Served::start().await;
-    let pool = z4.host.session().service().pool(z4_host::PoolKind::Requests).clone();
-    pool.resize(POOL_BYTES);
-    client(&z4).create_batch("mail", vec![z4_client::NewTask::new(""); TASKS]).await.expect("are created");
+    z4.host.session().service().pool(PoolKind::Requests).resize(POOL_BYTES);
+    client(z4).create_batch("mail", vec![z4_client::NewTask::new(""); TASKS]).await.expect("are created");
     let wide = Handler { concurrency: TASKS as u32, ..handler(1, "mail") };
     let mut work = Work::open(z4.channel.clone(), None, vec![wide], &[]).await;
     let begins = work.until(|reply| (reply.begin.len() == TASKS).then(|| reply.begin.clone())).await;
@@ -128,17 +128,39 @@ async fn p10_a_burst_of_outcomes_that_exceeds_the_request_pool_is_read_as_it_is_
     let frozen = z4.freeze().await;
     let requests = work.requests.clone();
     tokio::spawn(async move {
-        for begin in &begins {
-            drop(requests.send(ack(begin, RESULT_BYTES)).await);
+        let last = v1::WorkRequest { handlers: vec![handler(2, "ma*l")], ..Default::default() };
+        for request in begins.iter().map(|begin| ack(begin, RESULT_BYTES)).chain([last]) {
+            drop(requests.send(request).await);
         }
     });
-    until("the host has begun to read them", async || pool.used() > 1 << 20 || pool.refusals() > 0).await;
+    (work, frozen, TASKS)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p13_a_burst_of_unstored_outcomes_does_not_hold_up_later_requests() {
+    let z4 = Served::start().await;
+    let (mut work, frozen, tasks) = send_burst(&z4).await;
+    assert_eq!(work.until(|reply| reply.ended.pop()).await.handler, 2);
+
+    drop(frozen);
+    work.until(|reply| (reply.confirmed.len() == tasks).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p10_a_burst_of_outcomes_that_exceeds_all_pools_is_read_as_it_is_stored() {
+    let z4 = Served::start().await;
+    let service = z4.host.session().service().clone();
+    service.pool(PoolKind::StreamMemory).resize(4 << 20);
+    let (mut work, frozen, tasks) = send_burst(&z4).await;
+
+    let pool = service.pool(PoolKind::Requests);
+    until("the host has read enough", async || pool.used() > pool.size() / 4 || pool.refusals() > 0).await;
     for _ in 0..2 {
         work.replies.message().await.expect("the stream stays open").expect("a heartbeat");
     }
 
     drop(frozen);
-    work.until(|reply| (reply.confirmed.len() == TASKS).then_some(())).await;
+    work.until(|reply| (reply.confirmed.len() == tasks).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

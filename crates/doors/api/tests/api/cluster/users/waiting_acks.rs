@@ -105,6 +105,36 @@ async fn a_waiting_ack_outlives_a_broken_stream() {
     cluster.assert_succeeds_once(id).await;
 }
 
+/// The worker may have moved to another host, and have leases that an outdated consumer would give back.
+#[tokio::test(flavor = "multi_thread")]
+async fn p3_the_orphaned_acks_of_a_broken_stream_open_no_consumer_at_a_new_leader() {
+    let cluster = Secured::start(3).await;
+    let id = cluster.push("mail/a").await;
+    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+    send_waiting_ack(&mut work, &begin).await;
+    work.break_off().await;
+
+    // Whoever leads now, one of these is a change.
+    let registry = cluster.hosts[0].handle().registry();
+    let shard = registry.buckets.holder(BucketId::of_name("mail/a")).expect("has a shard");
+    for host in ["b", "c"] {
+        until("it leads", async || cluster.admin.transfer_leader(shard.0, host).await.is_ok()).await;
+    }
+
+    // Each retry of the ack extends its lease. By the third one, a consumer would have been opened.
+    for _ in 0..3 {
+        let lease_end = async || cluster.admin.get(id).await.expect("exists").lease_until;
+        let before = lease_end().await;
+        until("the ack is retried", async || lease_end().await != before).await;
+    }
+    let listed = cluster.admin.consumers(Some("mail/a")).await.expect("are listed").consumers;
+    assert!(listed.iter().all(|consumer| consumer.without_stream), "{listed:?}");
+
+    cluster.limit_storage(0).await;
+    cluster.assert_succeeds_once(id).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orphaned_ack_outlives_the_rotation_of_its_token() {
     let cluster = Secured::start(1).await;
