@@ -39,6 +39,7 @@ pub(crate) struct Shared {
     started: tokio::time::Instant,
     pub(crate) consumers: ConsumerTable,
     pub(crate) searches: crate::workers::search_table::QueueSearches,
+    pub(crate) orphans: crate::workers::orphans::OrphanedSessions,
     pub(crate) keys: ObservedKvState,
     /// The locks of `CallContext::change_within_share`. Users are spread over them.
     pub(crate) share_checks: [Arc<tokio::sync::Mutex<()>>; 32],
@@ -90,6 +91,7 @@ impl Service {
             started: tokio::time::Instant::now(),
             consumers: ConsumerTable::new(&handle),
             searches: Default::default(),
+            orphans: Default::default(),
             keys: ObservedKvState::default(),
             share_checks: Default::default(),
             jobs: Default::default(),

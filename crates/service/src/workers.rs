@@ -8,6 +8,7 @@
 //! - The stream, and noticing that it has fallen silent: the door.
 
 mod memory;
+pub(crate) mod orphans;
 mod outcome;
 mod search;
 pub(crate) mod search_table;
@@ -37,6 +38,7 @@ use z4_worker::dispatch::{
 use crate::consumers::ConsumerEvent;
 use crate::session::Session;
 use memory::{ADOPTED_RUN_BYTES, HANDLER_BYTES, NAME_BYTES, SUBSCRIPTION_BYTES, WorkerMemory};
+use orphans::StreamId;
 use outcome::Outcome;
 use search::SearchResults;
 use search_table::{MatchedQueues, SearchResult};
@@ -84,6 +86,7 @@ impl HandlerSpec {
 /// One stream of a worker process. Dropping it counts as a crash, so call [`WorkerSession::leave`].
 pub struct WorkerSession {
     session: Session,
+    stream: StreamId,
     dispatcher: Dispatcher<Delivery, Outcome>,
     subscriptions: Subscriptions,
     handlers: BTreeMap<HandlerId, HandlerSpec>,
@@ -137,7 +140,12 @@ impl WorkerSession {
             return Err(z4_host::Error::Stopping.into());
         }
 
+        // If this stream is refused for lack of memory, the next attempt will find theirs freed.
+        let stream = StreamId { user: session.claim().user, worker: id.clone(), epoch };
+        session.service().0.orphans.end_older_than(&stream);
+
         Ok(Self {
+            stream,
             memory: WorkerMemory::new(session.service().pool(PoolKind::StreamMemory), session.claim())?,
             source_count: 0,
             version: session.service().handle().registry().version_in_use(),
@@ -324,7 +332,14 @@ impl WorkerSession {
             if how == DisconnectReason::Broken {
                 self.subscriptions.stop_opening();
             }
-            self.store_orphaned_acks().await;
+            let (service, stream) = (self.session.service().clone(), self.stream.clone());
+            tokio::select! {
+                () = self.store_orphaned_acks() => {}
+                () = service.stopping() => {}
+                () = service.0.orphans.until_reconnected(&stream) => {
+                    return self.subscriptions.depart(DisconnectReason::Displaced);
+                }
+            }
         }
 
         // A goodbye ends all leases, so it must not overtake their outcomes.
@@ -342,7 +357,7 @@ impl WorkerSession {
         self.subscriptions.depart(how);
     }
 
-    /// Retries the waiting acks until they are stored, this host stops, or the worker reconnects (ADR-0092).
+    /// Retries the waiting acks until they are stored, or a leader says that the worker has reconnected (ADR-0092).
     async fn store_orphaned_acks(&mut self) {
         self.orphaned_at = Some(self.now());
         for (id, handler) in &mut self.handlers {
@@ -357,12 +372,7 @@ impl WorkerSession {
         }
 
         // Unused credit can still fetch tasks. We have to accept them in order to give them back.
-        let service = self.session.service().clone();
-        let stored = timeout(ORPHANED_ACK_WAIT, self.until_settled(true));
-        tokio::select! {
-            _ = stored => {}
-            () = service.stopping() => {}
-        }
+        _ = timeout(ORPHANED_ACK_WAIT, self.until_settled(true)).await;
     }
 
     /// Runs until all verdicts are answered or the session fails, and discards the instructions for the worker.

@@ -209,7 +209,7 @@ impl Stream {
                 silent.set(silence(self.link.clone(), allowed));
             }
 
-            // While we don't read, the worker cannot be heard. Its silence starts over afterwards.
+            // While we don't read, the worker cannot be heard. So it gets no tasks, and its silence starts over.
             let is_paused = self.held_requests.must_pause(&self.session);
             if is_paused {
                 silent.set(silence(self.link.clone(), allowed));
@@ -236,7 +236,7 @@ impl Stream {
                     }
                 }
                 () = &mut gone => return End(DisconnectReason::Broken, None),
-                next = self.worker.next(self.unsent.is_empty()) => match next {
+                next = self.worker.next(self.unsent.is_empty() && !is_paused) => match next {
                     Ok(instructions) if self.unsent.is_empty() => self.unsent = instructions.into(),
                     Ok(instructions) => self.unsent.extend(instructions),
                     Err(failure) => return End(DisconnectReason::Displaced, Some(failure)),

@@ -51,6 +51,12 @@ impl Work {
         self.requests.send(request).await.expect("is open");
     }
 
+    /// Waits for the first reply, and returns the stream unless the host has refused it.
+    pub(crate) async fn accepted(mut self) -> Option<Self> {
+        self.told = self.replies.message().await.ok().flatten()?;
+        Some(self)
+    }
+
     /// Reads until `take` finds something.
     pub(crate) async fn until<T>(&mut self, take: impl Fn(&mut v1::WorkReply) -> Option<T>) -> T {
         let reading = async {

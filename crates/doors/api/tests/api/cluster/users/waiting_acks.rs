@@ -105,6 +105,36 @@ async fn a_waiting_ack_outlives_a_broken_stream() {
     cluster.assert_succeeds_once(id).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn orphaned_acks_make_room_for_the_next_stream_of_their_worker() {
+    const RESULT_BYTES: usize = 60_000;
+
+    let cluster = Secured::start(1).await;
+    let id = cluster.push("mail/a").await;
+    let token = cluster.add_ann(&["consumer"]).await;
+    cluster.limit_storage(1).await;
+    let mut first = Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[]).await;
+    let begin = first.until(|reply| reply.begin.pop()).await;
+    first.say(ack(&begin, RESULT_BYTES)).await;
+    first.until(|reply| reply.warnings.pop()).await;
+    first.break_off().await;
+
+    // A host accepts new streams up to this percentage of the user's share.
+    let mut ballast = cluster.fill_stream_memory(&token).await;
+    while ballast.grow_within(1 << 10, 85).is_ok() {}
+
+    let reconnect = async || {
+        Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[&begin])
+            .await
+            .accepted()
+            .await
+    };
+    let second = until("the worker has reconnected", reconnect).await;
+    cluster.limit_storage(0).await;
+    second.say(ack(&begin, RESULT_BYTES)).await;
+    cluster.assert_succeeds_once(id).await;
+}
+
 /// The worker may have moved to another host, and have leases that an outdated consumer would give back.
 #[tokio::test(flavor = "multi_thread")]
 async fn p3_the_orphaned_acks_of_a_broken_stream_open_no_consumer_at_a_new_leader() {
