@@ -45,7 +45,7 @@ use search_table::{MatchedQueues, SearchResult};
 pub use sources::QueueSources;
 use sources::share_queues;
 pub use subscriptions::ConsumeOptions;
-use subscriptions::{AckObstacle, Event, SettleResponses, Subscriptions};
+use subscriptions::{AckObstacle, Event, SettleResponses, ShedAckAction, Subscriptions};
 
 /// While tasks of this size wait here, further ones stay with their leaders.
 const WAITING_BYTES_MAX: usize = 16 << 20;
@@ -98,8 +98,8 @@ pub struct WorkerSession {
     has_left_out_queues: bool,
     /// Why handlers cannot work, until the door has asked.
     failures: BTreeMap<HandlerId, Failure>,
-    /// When the worker went away, if the session remains only for its waiting acks.
-    orphaned_at: Option<Millis>,
+    /// When and how the worker went away, if the session remains only for its waiting acks.
+    orphaned: Option<(Millis, DisconnectReason)>,
     /// When we last had to shed a waiting ack for lack of memory.
     shed_at: Option<Millis>,
     /// Whether new outcomes are copied out of their requests.
@@ -157,7 +157,7 @@ impl WorkerSession {
             has_new_patterns: false,
             has_left_out_queues: false,
             failures: BTreeMap::new(),
-            orphaned_at: None,
+            orphaned: None,
             shed_at: None,
             copies_outcomes: false,
             found: None,
@@ -329,12 +329,9 @@ impl WorkerSession {
             _ => false,
         };
         if keeps_acks {
-            if how == DisconnectReason::Broken {
-                self.subscriptions.stop_opening();
-            }
             let (service, stream) = (self.session.service().clone(), self.stream.clone());
             tokio::select! {
-                () = self.store_orphaned_acks() => {}
+                () = self.store_orphaned_acks(how) => {}
                 () = service.stopping() => {}
                 () = service.0.orphans.until_reconnected(&stream) => {
                     return self.subscriptions.depart(DisconnectReason::Displaced);
@@ -358,8 +355,11 @@ impl WorkerSession {
     }
 
     /// Retries the waiting acks until they are stored, or a leader says that the worker has reconnected (ADR-0092).
-    async fn store_orphaned_acks(&mut self) {
-        self.orphaned_at = Some(self.now());
+    async fn store_orphaned_acks(&mut self, how: DisconnectReason) {
+        self.orphaned = Some((self.now(), how));
+        if how == DisconnectReason::Broken {
+            self.subscriptions.stop_opening();
+        }
         for (id, handler) in &mut self.handlers {
             handler.rules = HandlerOptions::DRAINING;
             self.dispatcher.set_handler(*id, handler.rules);
@@ -559,7 +559,7 @@ impl WorkerSession {
         self.dispatcher.visit_waiting_acks(key, &mut keep_or_shed);
 
         // A connected worker would take its outcomes to another host within seconds. Orphaned ones stay for an hour.
-        if has_call_failed && self.orphaned_at.is_some() {
+        if has_call_failed && self.orphaned.is_some() {
             self.dispatcher.visit_queued_outcomes(key, keep_or_shed);
         }
     }
@@ -646,8 +646,10 @@ impl WorkerSession {
         }
         self.checked_at = now;
         self.reopen_after_upgrade(now);
-        if let Some(orphaned_at) = self.orphaned_at {
-            self.subscriptions.releases_shed_acks = orphaned_at + RESEND_AFTER <= now;
+        if let Some((orphaned_at, how)) = self.orphaned {
+            if self.shed_at.is_some() && orphaned_at + RESEND_AFTER <= now {
+                self.give_up_shed_acks(how);
+            }
 
             // We accepted these acks from a valid token. Its rotation is a normal part of a deployment.
             if self.session.owner_of_revoked_token().is_some() {
@@ -671,6 +673,16 @@ impl WorkerSession {
         let what =
             format!("this host cannot reach the leader of queue {queue}; open the stream on another host");
         Err(Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, what))
+    }
+
+    fn give_up_shed_acks(&mut self, how: DisconnectReason) {
+        if how == DisconnectReason::Goodbye {
+            self.subscriptions.shed_ack_action = ShedAckAction::Release;
+        } else {
+            // The leases have to be able to expire, and a leader renews those of an open consumer.
+            self.subscriptions.shed_ack_action = ShedAckAction::Forget;
+            self.subscriptions.depart(how);
+        }
     }
 
     fn reopen_after_upgrade(&mut self, now: Millis) {

@@ -27,14 +27,17 @@ use crate::queues::COUNTS;
 use crate::refusals::valid;
 use crate::rpc::outcome;
 
-/// After each attempt to store a waiting ack, its time limit lasts at least this long.
-const RETRY_WINDOW_MIN: DurationMs = DurationMs::from_secs(10);
+/// After each attempt to store a waiting ack, its time limit lasts at least this long. That is generous, because the
+/// handler has returned, and a reconnect with thousands of acks can delay the next attempt a lot.
+const RETRY_WINDOW_MIN: DurationMs = DurationMs::from_secs(300);
 
 /// What a `Work` stream asks for one lease.
 pub(crate) enum WorkerSettlement {
     Store(Settlement),
     /// Keeps the lease of a waiting ack that was shed, until its worker sends that ack again.
     KeepLease(TaskId, LeaseToken),
+    /// Stops extending the lease of a shed ack, and leaves it to the worker or to its expiry.
+    Forget(TaskId, LeaseToken),
 }
 
 /// What has become of a [`WorkerSettlement`].
@@ -50,7 +53,9 @@ pub(crate) enum WorkerAnswer {
 impl WorkerSettlement {
     fn lease(&self) -> (TaskId, LeaseToken) {
         match *self {
-            Self::Store(Settlement { id, token, .. }) | Self::KeepLease(id, token) => (id, token),
+            Self::Store(Settlement { id, token, .. })
+            | Self::KeepLease(id, token)
+            | Self::Forget(id, token) => (id, token),
         }
     }
 
@@ -109,6 +114,9 @@ impl TaskApi<'_> {
                 }
                 _ if is_backed_up && settlement.has_follow_ups() => {
                     WorkerAnswer::Settled(Err(CommandRefusal::FollowUpsBackedUp(id)))
+                }
+                WorkerSettlement::Forget(..) => {
+                    WorkerAnswer::Settled(Err(CommandRefusal::LeaseLost { id, token }))
                 }
                 WorkerSettlement::KeepLease(..) => WorkerAnswer::AwaitsResend,
                 WorkerSettlement::Store(settlement) => {

@@ -58,7 +58,7 @@ impl Outcome {
         self.memory = OutcomeMemory::Kept { _permit: Arc::new(permit) };
     }
 
-    /// Frees the ack. What remains is a release, which is stored only if the worker has gone for good.
+    /// Frees the ack. What remains is a release, which is stored only if the worker has said goodbye.
     pub(super) fn shed(&mut self) {
         let verdict = LeaseVerdict::Release { delay: DurationMs(0) };
         *self = Self { verdict, report: AttemptReport::default(), memory: OutcomeMemory::Shed };

@@ -92,6 +92,17 @@ impl SettleResponses {
     }
 }
 
+/// What becomes of the tasks whose acks were shed.
+#[derive(Clone, Copy)]
+pub(super) enum ShedAckAction {
+    /// They stay leased until the worker sends the acks again.
+    AwaitResend,
+    /// They are released, because the worker has said goodbye.
+    Release,
+    /// We leave them alone, because the worker may have taken its acks to another host.
+    Forget,
+}
+
 /// A consumer that is open, or is being opened.
 struct Subscription {
     consumer: Option<Consumer>,
@@ -128,8 +139,7 @@ pub(super) struct Subscriptions {
     owed_credit: BTreeMap<SubscriptionKey, OwedCredit>,
     /// When an ack last had to wait because too many follow-ups were pending.
     backed_up_at: Option<Instant>,
-    /// Whether the tasks of shed acks are released, because no worker is left to send those acks again.
-    pub(super) releases_shed_acks: bool,
+    pub(super) shed_ack_action: ShedAckAction,
     may_open: bool,
 
     subscriptions: BTreeMap<SubscriptionKey, Subscription>,
@@ -149,7 +159,7 @@ impl Subscriptions {
             task_room: 0,
             owed_credit: BTreeMap::new(),
             backed_up_at: None,
-            releases_shed_acks: false,
+            shed_ack_action: ShedAckAction::AwaitResend,
             may_open: true,
             subscriptions: BTreeMap::new(),
             opening: FuturesUnordered::new(),
@@ -387,13 +397,15 @@ impl Subscriptions {
         verdicts: Vec<(LeaseKey, dispatch::LeaseVerdict<Outcome>)>,
         ttl: DurationMs,
     ) {
-        let convert = |(lease, verdict): (LeaseKey, dispatch::LeaseVerdict<Outcome>)| match verdict {
-            dispatch::LeaseVerdict::Outcome(outcome) if outcome.is_shed() && !self.releases_shed_acks => {
-                WorkerSettlement::KeepLease(lease.id, lease.token)
-            }
-            verdict => {
-                let unpack = |outcome: Outcome| (outcome.verdict, outcome.report);
-                WorkerSettlement::Store(z4_task_shard::settlement_of(lease, verdict, ttl, unpack))
+        let convert = |(lease, verdict): (LeaseKey, dispatch::LeaseVerdict<Outcome>)| {
+            let is_shed = matches!(&verdict, dispatch::LeaseVerdict::Outcome(outcome) if outcome.is_shed());
+            match self.shed_ack_action {
+                ShedAckAction::AwaitResend if is_shed => WorkerSettlement::KeepLease(lease.id, lease.token),
+                ShedAckAction::Forget if is_shed => WorkerSettlement::Forget(lease.id, lease.token),
+                _ => {
+                    let unpack = |outcome: Outcome| (outcome.verdict, outcome.report);
+                    WorkerSettlement::Store(z4_task_shard::settlement_of(lease, verdict, ttl, unpack))
+                }
             }
         };
         let settlements = verdicts.into_iter().map(convert).collect();

@@ -250,6 +250,27 @@ async fn an_orphaned_ack_without_a_result_is_never_shed() {
     orphan_ack_during_outage(0, true).await;
 }
 
+/// Only the expiry of the lease can tell whether the worker has crashed, or extends the lease through another host.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_task_of_a_shed_ack_is_left_to_expire_after_a_broken_stream() {
+    let cluster = Secured::start(1).await;
+    let short_leases = QueuePatch::new().lease_duration(Duration::from_secs(2));
+    cluster.admin.create_queue("mail/a", short_leases).await.expect("is created");
+    let id = cluster.push("mail/a").await;
+    let token = cluster.add_ann(&["consumer"]).await;
+    cluster.limit_storage(1).await;
+    let mut work = Work::open(cluster.channel(), Some(&token), vec![handler(1, "mail/a")], &[]).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+
+    let _ballast = cluster.fill_stream_memory(&token).await;
+    send_waiting_ack(&mut work, &begin).await;
+    work.break_off().await;
+
+    let is_due = |task: &z4_client::StoredTask| task.state == v1::TaskState::Due;
+    let due = until("it is due again", async || cluster.admin.get(id).await.ok().filter(is_due)).await;
+    assert_eq!((due.interruptions, due.failures), (1, 0));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_short_result_passes_a_waiting_ack() {
     let cluster = Secured::start(1).await;
