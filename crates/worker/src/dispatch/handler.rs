@@ -232,7 +232,6 @@ impl<T, O: Clone> Handler<T, O> {
             bytes,
             is_in_doubt: is_adopted,
             is_late_ack: ending == RunOutcome::Done && (is_adopted || !subscription.holds(lease.token)),
-            has_waited: false,
         });
     }
 

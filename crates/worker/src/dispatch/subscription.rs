@@ -76,8 +76,6 @@ pub(super) struct PendingVerdict<O> {
     pub(super) is_in_doubt: bool,
     /// Whether it is an ack whose lease may be over. It counts only if the task has not been leased again.
     pub(super) is_late_ack: bool,
-    /// Whether it has been parked before.
-    pub(super) has_waited: bool,
 }
 
 /// A run that has not finished.
@@ -125,23 +123,18 @@ pub(super) struct Subscription<O> {
     /// Whether they were refused, and not answered since. The outcomes of further tasks would only wait behind them.
     is_refused: bool,
 
-    /// The verdicts that could not be stored yet. They wait outside the outbox until `unpark_at`, so that they delay
-    /// no others. That order is safe, because each is the last verdict of its lease.
-    parked: Vec<PendingVerdict<O>>,
+    /// The verdicts that could not be stored yet. They wait outside the outbox, so that they delay no others. That
+    /// order is safe, because each is the last verdict of its lease.
+    parked: VecDeque<PendingVerdict<O>>,
+    /// When the next round of retries may begin.
     unpark_at: Millis,
+    /// How many of the first parked verdicts the current round has yet to retry.
+    retries_left: usize,
 }
 
 impl<O> PendingVerdict<O> {
     pub(super) fn new(lease: LeaseKey, verdict: LeaseVerdict<O>) -> Self {
-        Self {
-            lease,
-            verdict,
-            run: None,
-            bytes: 0,
-            is_in_doubt: false,
-            is_late_ack: false,
-            has_waited: false,
-        }
+        Self { lease, verdict, run: None, bytes: 0, is_in_doubt: false, is_late_ack: false }
     }
 
     fn outcome(&mut self) -> Option<(&mut O, usize)> {
@@ -179,8 +172,9 @@ impl<O: Clone> Subscription<O> {
             unanswered_since: None,
             send_at: now,
             is_refused: false,
-            parked: Vec::new(),
+            parked: VecDeque::new(),
             unpark_at: Millis::NEVER,
+            retries_left: 0,
         }
     }
 
@@ -434,13 +428,10 @@ impl<O: Clone> Subscription<O> {
         if self.in_flight > 0 || now < self.send_at {
             return None;
         }
-        if self.unpark_at <= now {
-            self.outbox.extend(std::mem::take(&mut self.parked));
-            self.unpark_at = Millis::NEVER;
-        }
         if only_ends {
             self.outbox.retain(PendingVerdict::ends_lease);
         }
+        self.unpark(now);
 
         let mut batch = Vec::with_capacity(self.outbox.len().min(BATCH_MAX));
         let mut bytes = 0;
@@ -463,6 +454,24 @@ impl<O: Clone> Subscription<O> {
         Some(LeaderRequest::Settle(batch))
     }
 
+    /// Fills up the next batch with retries. New verdicts go first, because their time limits are still running.
+    fn unpark(&mut self, now: Millis) {
+        if self.retries_left == 0 && self.unpark_at <= now {
+            (self.retries_left, self.unpark_at) = (self.parked.len(), Millis::NEVER);
+        }
+        if self.retries_left == 0 || self.outbox.len() >= BATCH_MAX {
+            return;
+        }
+
+        let mut bytes: usize = self.outbox.iter().map(|pending| pending.bytes).sum();
+        while self.retries_left > 0 && self.outbox.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX {
+            let retry = self.parked.pop_front().expect("a round counts only parked verdicts");
+            self.retries_left -= 1;
+            bytes += retry.bytes;
+            self.outbox.push_back(retry);
+        }
+    }
+
     /// Handles the leader's answers to a batch. Returns each verdict with its answer, and the round-trip time.
     /// Verdicts that need a retry are parked instead.
     pub(super) fn answered(
@@ -475,20 +484,21 @@ impl<O: Clone> Subscription<O> {
         let mut batch: Vec<_> = self.outbox.drain(..count).zip(answers).collect();
 
         let refused = batch.extract_if(.., |(_, answer)| *answer == SettleResponse::TryAgain);
-        self.parked.extend(refused.map(|(pending, _)| PendingVerdict { has_waited: true, ..pending }));
-        if !self.parked.is_empty() {
+        self.parked.extend(refused.map(|(pending, _)| pending));
+        if self.parked.len() > self.retries_left {
             self.unpark_at = self.unpark_at.min(now + TRY_AGAIN_PAUSE);
         }
 
-        // Unparked verdicts can take several batches, and room for the first says nothing about the others.
-        let is_retrying = self.is_refused && self.outbox.iter().any(|pending| pending.has_waited);
-        self.is_refused = is_retrying || !self.parked.is_empty();
+        self.is_refused = !self.parked.is_empty();
         self.late_acks -= batch.iter().filter(|(pending, _)| pending.is_late_ack).count();
 
         // The buffer is charged to a pool, so it must not keep the size of a burst.
         let needed = count + self.outbox.len();
         if self.outbox.capacity() > 8 * needed {
             self.outbox.shrink_to(2 * needed);
+        }
+        if self.parked.is_empty() {
+            self.parked.shrink_to_fit();
         }
         (batch, now.since(self.sent_at))
     }

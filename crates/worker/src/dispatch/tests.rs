@@ -207,6 +207,22 @@ fn no_task_is_taken_until_the_last_waiting_outcome_has_found_room() {
 }
 
 #[test]
+fn p13_a_new_outcome_overtakes_the_retries_of_waiting_ones() {
+    let mut host = Host::open(HandlerOptions { size: PoolLimits { concurrency: 3, ..RULES.size }, ..RULES });
+    host.deliver([10, 20, 30].map(task));
+    for run in [1, 2] {
+        let fills_a_batch =
+            FinishedRun { ending: RunOutcome::Done, run_micros: 10, outcome: (), bytes: 1 << 20 };
+        host.dispatcher.finished(RunId(run), fills_a_batch, host.now);
+        host.step().answer(Ok(SettleResponse::TryAgain));
+    }
+    host.at(1_000).finish(3, RunOutcome::Done).answer(Ok(SettleResponse::TryAgain));
+
+    let [LeaderRequest::Settle(batch)] = &host.asked[..] else { panic!("{:?}", host.asked) };
+    assert_eq!(Vec::from_iter(batch.iter().map(|(lease, _)| lease.token.0)), [30, 20]);
+}
+
+#[test]
 fn a_search_without_a_leader_sends_the_worker_on_sooner_if_no_queue_works() {
     let mut host = Host::open(RULES);
     let pattern = QueueName::new("mail/*").expect("a valid name");
