@@ -250,7 +250,7 @@ impl Stream {
     /// Handles a request. Its `memory` stays counted until its outcomes are stored.
     fn take(&mut self, request: v1::WorkRequest, memory: Option<MessagePermit>) -> Result<(), End> {
         let memory = self.held_requests.hold(memory);
-        self.worker.set_copies_outcomes(self.held_requests.is_burst());
+        self.worker.set_copies_outcomes(self.held_requests.must_copy(&self.session));
 
         let v1::WorkRequest { open, handlers, begun, progress, finished, goodbye } = request;
         if open.is_some() {

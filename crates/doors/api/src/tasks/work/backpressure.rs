@@ -4,8 +4,9 @@
 //! outcomes at once. If we read them faster than we store them, the pool `request_bytes` would refuse one and end the
 //! stream, and the next stream would end the same way.
 //!
-//! So during a burst, outcomes are copied to the much larger pool `stream_bytes`. Only if that is full too do we stop
-//! reading, because the outcomes that wait behind the burst can then miss their time limits.
+//! So during a burst, outcomes are copied to the much larger pool `stream_bytes`. They also are while many streams fill
+//! the pool together, as they do when a shard is down. We stop reading only if a burst doesn't fit there either, because
+//! the outcomes that wait behind it can then miss their time limits.
 //!
 //! # Invariants
 //! - A stream waits only for its own requests, so streams cannot wait for each other.
@@ -18,8 +19,7 @@ use z4_service::{ClaimPurpose, PoolKind, Session};
 
 /// A stream is in a burst if its requests hold more than this.
 const BURST_BYTES: usize = 1 << 20;
-/// During a burst, it is read only while its user holds at most this much of its share of `request_bytes`. The pool
-/// refuses new messages from 50% on.
+/// A user's share of `request_bytes` is filling up above this. The pool refuses new messages from 50% on.
 const SHARE_PERCENT_MAX: usize = 25;
 
 /// How much memory the requests of one stream still hold.
@@ -41,17 +41,14 @@ impl HeldRequests {
         Arc::new(request)
     }
 
-    pub(super) fn is_burst(&self) -> bool {
-        *self.bytes.borrow() > BURST_BYTES
+    /// Returns whether the outcomes of the latest request should be copied out of it.
+    pub(super) fn must_copy(&self, session: &Session) -> bool {
+        self.is_burst() || is_filling_up(session)
     }
 
     /// Returns whether the stream's next request has to wait.
     pub(super) fn must_pause(&self, session: &Session) -> bool {
-        let has_room = || {
-            let claim = session.claim().to(ClaimPurpose::Load);
-            session.service().pool(PoolKind::Requests).has_room_within(claim, 0, SHARE_PERCENT_MAX)
-        };
-        self.is_burst() && !has_room()
+        self.is_burst() && is_filling_up(session)
     }
 
     /// Waits until a request has been freed, and the next one may be read.
@@ -61,6 +58,15 @@ impl HeldRequests {
             changes.changed().await.expect("we hold a sender");
         }
     }
+
+    fn is_burst(&self) -> bool {
+        *self.bytes.borrow() > BURST_BYTES
+    }
+}
+
+fn is_filling_up(session: &Session) -> bool {
+    let claim = session.claim().to(ClaimPurpose::Load);
+    !session.service().pool(PoolKind::Requests).has_room_within(claim, 0, SHARE_PERCENT_MAX)
 }
 
 impl HeldRequest {

@@ -169,6 +169,28 @@ async fn p10_a_burst_of_outcomes_that_exceeds_all_pools_is_read_as_it_is_stored(
     work.until(|reply| (reply.confirmed.len() == tasks).then_some(())).await;
 }
 
+/// During an outage of one shard, a fleet of such workers would otherwise fill the pool together.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p18_even_one_outcome_leaves_its_request_if_the_pool_is_filling_up() {
+    const RESULT_BYTES: usize = 60_000;
+
+    let z4 = Served::start().await;
+    z4.create("mail", task("a")).await.expect("is created");
+    let mut work = Work::open(z4.channel.clone(), None, vec![handler(1, "mail")], &[]).await;
+    let begin = work.until(|reply| reply.begin.pop()).await;
+
+    let pool = z4.host.session().service().pool(PoolKind::Requests).clone();
+    let other_workers = pool.take(z4_host::PoolClaim::NO_USER, pool.size() / 3).expect("has room");
+    let frozen = z4.freeze().await;
+    work.say(ack(&begin, RESULT_BYTES)).await;
+    work.say(v1::WorkRequest { handlers: vec![handler(2, "ma*l")], ..Default::default() }).await;
+    work.until(|reply| reply.ended.pop()).await;
+    assert!(pool.used() < other_workers.amount() + RESULT_BYTES);
+
+    drop(frozen);
+    assert_eq!(work.until(|reply| reply.confirmed.pop()).await, begin.run);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bad_handler_ends_alone_and_a_bad_stream_as_a_whole() {
     let z4 = Served::start().await;
