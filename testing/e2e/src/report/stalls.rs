@@ -162,7 +162,13 @@ async fn round(
         operator::works_beside(programs, test.servers, victim, witness).await?;
     }
     if row.is_silent() {
-        ensure!(found.status.contains(&test.servers[victim].id), "status does not name the host");
+        // Service can resume a moment before the connections to the silent host time out.
+        let is_named = async || {
+            let said = status(programs, test.servers, witness).await?;
+            ensure!(said.contains(&test.servers[victim].id), "it says: {said}");
+            Ok(Some(said))
+        };
+        found.status = Poller::at_most(SILENCE_MAX).until("status names the host", is_named).await?;
     }
     if row.restarts() {
         test.servers[victim].serving(REACTION_MAX).await?;
