@@ -5,8 +5,8 @@
 //! stream, and the next stream would end the same way.
 //!
 //! So during a burst, outcomes are copied to the much larger pool `stream_bytes`. They also are while many streams fill
-//! the pool together, as they do when a shard is down. We stop reading only if a burst doesn't fit there either, because
-//! the outcomes that wait behind it can then miss their time limits.
+//! the pool together, as they do when a shard is down. We stop reading only if a burst doesn't fit there either,
+//! because the outcomes that wait behind it can then miss their time limits.
 //!
 //! # Invariants
 //! - A stream waits only for its own requests, so streams cannot wait for each other.
