@@ -22,6 +22,14 @@ impl Secured {
         Work::open(self.channel(), Some(&token), vec![handler], &[]).await
     }
 
+    /// Runs the next task as Ann, and returns once its ack is waiting for her quota.
+    async fn worker_with_waiting_ack(&self) -> (Work, Begin) {
+        let mut work = self.worker_over_quota(handler(1, "mail/a")).await;
+        let begin = work.until(|reply| reply.begin.pop()).await;
+        send_waiting_ack(&mut work, &begin).await;
+        (work, begin)
+    }
+
     fn channel(&self) -> tonic::transport::Channel {
         let host = &self.hosts[0];
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", host.address()));
@@ -62,9 +70,7 @@ async fn send_waiting_ack(work: &mut Work, begin: &Begin) {
 async fn a_waiting_ack_outlives_the_goodbye_of_its_worker() {
     let cluster = Secured::start(1).await;
     let id = cluster.push("mail/a").await;
-    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
-    let begin = work.until(|reply| reply.begin.pop()).await;
-    send_waiting_ack(&mut work, &begin).await;
+    let (work, _) = cluster.worker_with_waiting_ack().await;
 
     work.say(v1::WorkRequest { goodbye: true, ..Default::default() }).await;
     work.end().await.expect("ends well");
@@ -96,9 +102,7 @@ async fn a_goodbye_keeps_its_own_ack_and_releases_an_unfinished_task() {
 async fn a_waiting_ack_outlives_a_broken_stream() {
     let cluster = Secured::start(1).await;
     let id = cluster.push("mail/a").await;
-    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
-    let begin = work.until(|reply| reply.begin.pop()).await;
-    send_waiting_ack(&mut work, &begin).await;
+    let (work, _) = cluster.worker_with_waiting_ack().await;
 
     work.break_off().await;
     cluster.limit_storage(0).await;
@@ -140,9 +144,7 @@ async fn orphaned_acks_make_room_for_the_next_stream_of_their_worker() {
 async fn p3_the_orphaned_acks_of_a_broken_stream_open_no_consumer_at_a_new_leader() {
     let cluster = Secured::start(3).await;
     let id = cluster.push("mail/a").await;
-    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
-    let begin = work.until(|reply| reply.begin.pop()).await;
-    send_waiting_ack(&mut work, &begin).await;
+    let (work, _) = cluster.worker_with_waiting_ack().await;
     work.break_off().await;
 
     // Whoever leads now, one of these is a change.
@@ -292,9 +294,7 @@ async fn a_short_result_passes_a_waiting_ack() {
 async fn a_waiting_ack_ends_with_its_task() {
     let cluster = Secured::start(1).await;
     let id = cluster.push("mail/a").await;
-    let mut work = cluster.worker_over_quota(handler(1, "mail/a")).await;
-    let begin = work.until(|reply| reply.begin.pop()).await;
-    send_waiting_ack(&mut work, &begin).await;
+    let (mut work, begin) = cluster.worker_with_waiting_ack().await;
 
     assert!(cluster.admin.cancel(&[id]).await.expect("is answered")[0].is_ok());
     assert_eq!(work.until(|reply| reply.lost.pop()).await, begin.run);
