@@ -98,7 +98,7 @@ pub struct WorkerSession {
     has_left_out_queues: bool,
     /// Why handlers cannot work, until the door has asked.
     failures: BTreeMap<HandlerId, Failure>,
-    /// When and how the worker went away, if the session remains only for its waiting acks.
+    /// When and how the worker disconnected. Set while the session stays alive to store its waiting acks.
     orphaned: Option<(Millis, DisconnectReason)>,
     /// When we last had to shed a waiting ack for lack of memory.
     shed_at: Option<Millis>,
@@ -140,7 +140,7 @@ impl WorkerSession {
             return Err(z4_host::Error::Stopping.into());
         }
 
-        // If this stream is refused for lack of memory, the next attempt will find theirs freed.
+        // If this stream is refused for lack of memory, the orphans' memory will be free for the next attempt.
         let stream = StreamId { user: session.claim().user, worker: id.clone(), epoch };
         session.service().0.orphans.end_older_than(&stream);
 

@@ -161,8 +161,8 @@ impl TaskApi<'_> {
         counts.is_ok_and(|(_, counts)| counts.stats.outgoing_bytes >= OUTGOING_BYTES_MAX)
     }
 
-    /// Extends the leases and time limits of the acks that have to wait by `ttl`. An ack stops waiting if its task has
-    /// ended, for example because it was purged.
+    /// Extends the lease of each waiting ack by `ttl`, and postpones its time limit. If the task no longer exists, for
+    /// example after a purge, the ack's answer becomes `NotFound`.
     async fn keep_waiting_leases(
         self,
         leases: &[(TaskId, LeaseToken)],

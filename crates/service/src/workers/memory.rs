@@ -70,7 +70,7 @@ impl WorkerMemory {
         Ok(())
     }
 
-    /// Returns whether a waiting ack can be kept without leaving the user's workers only a few tasks each.
+    /// Returns whether keeping an ack of this size would stay within [`WAITING_ACKS_PERCENT`] of the user's share.
     pub(super) fn has_room_for_ack(&self, bytes: usize) -> bool {
         self.pool.has_room_within(self.permit.claim(), bytes, WAITING_ACKS_PERCENT)
     }

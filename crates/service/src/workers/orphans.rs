@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Identifies a stream of a worker process. The streams of one process are adjacent, the oldest first.
+/// Identifies one of a worker's streams. The field order sorts each worker's streams together, by age.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StreamId {
     pub(super) user: u64,
@@ -16,7 +16,7 @@ pub(super) struct StreamId {
     pub(super) epoch: u32,
 }
 
-/// Dropping a session's sender tells it that its worker is back.
+/// The orphaned sessions by stream. Removing an entry signals to its session that the worker has reconnected.
 #[derive(Default)]
 pub(crate) struct OrphanedSessions(Mutex<BTreeMap<StreamId, oneshot::Sender<()>>>);
 

@@ -1,8 +1,8 @@
 //! A run's outcome, and the memory that it takes until it is stored.
 //!
-//! An outcome is normally stored at once, so it stays in the buffer of its request. During a burst, it is *kept* in the
-//! pool `stream_bytes` instead. So is an ack that has to wait for room, or it is *shed* if that pool is low. The worker
-//! still has a shed ack, and sends it again on its next stream. Until then, we keep only its lease.
+//! Most outcomes are stored right away, so they stay in their request's buffer. During a burst, or if an ack has to
+//! wait for room, we copy the outcome to the pool `stream_bytes`, where it is *kept*. If that pool is low, a waiting
+//! ack is *shed* instead: we hold on to its lease, and the worker resends the ack on its next stream.
 //!
 //! Sources: ADR-0092.
 
@@ -58,7 +58,7 @@ impl Outcome {
         self.memory = OutcomeMemory::Kept { _permit: Arc::new(permit) };
     }
 
-    /// Frees the ack. What remains is a release, which is stored only if the worker has said goodbye.
+    /// Drops the ack to free its memory, and replaces it with a release. That is stored only after a goodbye.
     pub(super) fn shed(&mut self) {
         let verdict = LeaseVerdict::Release { delay: DurationMs(0) };
         *self = Self { verdict, report: AttemptReport::default(), memory: OutcomeMemory::Shed };

@@ -99,7 +99,7 @@ pub(super) async fn a_stopping_worker_reconnects_during_a_long_upload(test: &Tes
     test.done_once(&worker, &ids).await
 }
 
-/// These acks are never confirmed, so the worker cannot tell from the host's replies that its upload makes progress.
+/// These acks wait for a quota, so the worker gets no confirmations that would extend its timeout.
 pub(super) async fn a_stopping_worker_finishes_uploading_waiting_acks(test: &TestCase<'_>) -> Result<()> {
     let token = create_user(test, Some(Quota { bytes: 1, ..Quota::default() })).await?;
     let proxy = test.proxy().await?;
@@ -113,7 +113,7 @@ pub(super) async fn a_stopping_worker_finishes_uploading_waiting_acks(test: &Tes
     test.done_once(&worker, &ids).await
 }
 
-/// Sends SIGTERM to a worker that needs 22 s to upload its results. It waits only 15 s for a confirmation.
+/// Sends SIGTERM to a worker whose results take 22 s to upload, which is longer than its 15 s confirmation timeout.
 async fn stop_during_long_upload(
     test: &TestCase<'_>,
     proxy: &Proxy,

@@ -262,7 +262,7 @@ impl Worker {
         HangUp::Broken
     }
 
-    /// Leaves the outcomes to the host, which has to store them. Only the unfinished tasks may run again.
+    /// Exits without waiting for confirmations. The host must still store the outcomes, so only unfinished tasks rerun.
     fn say_goodbye(&mut self) -> HangUp {
         for run in std::mem::take(&mut self.runs).into_values() {
             let is_finished = matches!(run.state, RunState::Finished(_));

@@ -41,7 +41,7 @@ pub(super) struct BallastReplica {
     has_groups: bool,
     /// How many scans have stepped over many tombstones since the last checkpoint, by the prefix of their index.
     long_walks: BTreeMap<Vec<u8>, usize>,
-    /// Whether a purge has yet to tell the dependents of the tasks that it has removed.
+    /// Whether the dependents of purged tasks are still being notified.
     is_purge_unfinished: bool,
 }
 

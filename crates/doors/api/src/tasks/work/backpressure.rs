@@ -1,12 +1,12 @@
-//! Keeps a burst of outcomes from filling the pool for requests.
+//! Prevents a burst of outcomes from exhausting the request pool.
 //!
 //! An outcome keeps the memory of its request until it is stored. After a reconnect, a worker sends all its unconfirmed
 //! outcomes at once. If we read them faster than we store them, the pool `request_bytes` would refuse one and end the
 //! stream, and the next stream would end the same way.
 //!
-//! So during a burst, outcomes are copied to the much larger pool `stream_bytes`. They also are while many streams fill
-//! the pool together, as they do when a shard is down. We stop reading only if a burst doesn't fit there either,
-//! because the outcomes that wait behind it can then miss their time limits.
+//! So during a burst, outcomes are copied to the much larger pool `stream_bytes`. The same happens when many streams
+//! fill the request pool together, for example while a shard is down. If a burst doesn't fit into `stream_bytes`, we
+//! pause reading. That is a last resort, because the outcomes behind the burst can then miss their time limits.
 //!
 //! # Invariants
 //! - A stream waits only for its own requests, so streams cannot wait for each other.

@@ -169,7 +169,7 @@ async fn p10_a_burst_of_outcomes_that_exceeds_all_pools_is_read_as_it_is_stored(
     work.until(|reply| (reply.confirmed.len() == tasks).then_some(())).await;
 }
 
-/// During an outage of one shard, a fleet of such workers would otherwise fill the pool together.
+/// While a shard is down, many workers can fill the pool even if each has only a few unstored outcomes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p18_even_one_outcome_leaves_its_request_if_the_pool_is_filling_up() {
     const RESULT_BYTES: usize = 60_000;
