@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_types::{BucketId, ClusterVersion, DurationMs, QueueName, RequestId, TaskId};
+use z4_types::{BucketId, ClusterVersion, DurationMs, QueueName, RequestId, ShardTime, TaskId};
 
 use super::super::counting::{CountingReplica, RowCounts};
 use super::values::QUEUES;
@@ -139,6 +139,9 @@ impl BallastReplica {
         self.replica.checkpoint();
         self.run(&Command::Cancel(cancelled));
 
+        // A lookup in the index of request ids may pass all rows of the same millisecond, so we move on to the next.
+        self.run(&Command::Cancel(Vec::new()));
+
         // A checkpoint makes the store forget the empty ranges of its base.
         self.replica.rows.long_walks.take();
         self.long_walks.clear();
@@ -161,8 +164,11 @@ impl BallastReplica {
         }
     }
 
+    /// Applies a command in a millisecond of its own.
     fn run(&mut self, command: &Command) -> CommandOutcome {
-        let entry = self.replica.entry(self.replica.machine.time(), command);
+        let before = self.replica.machine.time();
+        let entry =
+            self.replica.entry(ShardTime::new(before.elapsed + DurationMs(1), before.ahead_ms()), command);
         self.replica.apply(&entry, &[]).remove(0)
     }
 }
