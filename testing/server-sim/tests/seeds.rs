@@ -54,6 +54,12 @@ fn a_host_whose_checkpoint_knows_no_others_repairs_its_log_from_them() {
     assert_eq!(run_seed(0, &["damaged_log_after_growing"], None).failure, None);
 }
 
+/// With this seed, the rescued registry finishes the removal of the host on which the rescue runs.
+#[test]
+fn a_rescue_on_a_host_that_leaves_can_be_repeated_on_another() {
+    assert_eq!(run_seed(731_045_219_515, &[], None).failure, None);
+}
+
 /// With these seeds, a rescue used to overlook the host that is being removed, or to run on one that it then left out.
 #[test]
 fn a_rescue_finishes_while_the_members_change() {

@@ -221,21 +221,45 @@ impl RecoveryApi<'_> {
     /// Carries out a rescue, and returns what it has done. It can be repeated.
     ///
     /// # Errors
-    /// `Conflict` if a lost host may be running, if another one does not answer, or if more would be lost than
-    /// `options` allow.
+    /// `Conflict` if a lost host may be running, if another one does not answer, if more would be lost than `options`
+    /// allow, or if this host leaves the cluster meanwhile.
     pub async fn rescue(self, options: &RescueOptions) -> Result<RescuePlan, Failure> {
-        let lost = &options.lost;
-        let fenced = self.directories(lost);
-        let mut rescue = self.checked_rescue(options).await?;
+        let fenced = self.directories(&options.lost);
+        let rescue = self.checked_rescue(options).await?;
         if !rescue.is_needed {
             return Ok(rescue);
         }
 
-        let of_registry = self.census(lost, &fenced).await?.remove(0);
+        // Once the registry works again, it finishes any removal that was under way, including that of this host.
+        let rescued = self.rescue_shards(rescue, options, &fenced).await;
+        rescued.or_else(|failure| self.require_not_cut_off().and(Err(failure)))
+    }
+
+    fn require_not_cut_off(self) -> Result<(), Failure> {
+        let handle = self.0.handle();
+        if handle.is_removed() {
+            return Err(refusal(format!(
+                "the rescue is unfinished, because host {} was being removed and has now left the cluster; use -t to \
+                 repeat the command on another surviving host",
+                handle.identity().host
+            )));
+        }
+        Ok(())
+    }
+
+    async fn rescue_shards(
+        self,
+        mut rescue: RescuePlan,
+        options: &RescueOptions,
+        fenced: &FencedHosts,
+    ) -> Result<RescuePlan, Failure> {
+        let lost = &options.lost;
+        let of_registry = self.census(lost, fenced).await?.remove(0);
         require_previewed(&of_registry, options)?;
         self.carry_out(&of_registry, self.next_floor()).await?;
         let mut pauses = RetryBackoff::default();
         while !self.has_registry_leader().await {
+            self.require_not_cut_off()?;
             self.0.pause(&mut pauses, too_slow("the registry has no leader yet")).await?;
         }
 
