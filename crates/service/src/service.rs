@@ -40,6 +40,7 @@ pub(crate) struct Shared {
     pub(crate) consumers: ConsumerTable,
     pub(crate) searches: crate::workers::search_table::QueueSearches,
     pub(crate) orphans: crate::workers::orphans::OrphanedSessions,
+    pub(crate) lockouts: crate::workers::lockouts::Lockouts,
     pub(crate) keys: ObservedKvState,
     /// The locks of `CallContext::change_within_share`. Users are spread over them.
     pub(crate) share_checks: [Arc<tokio::sync::Mutex<()>>; 32],
@@ -92,6 +93,7 @@ impl Service {
             consumers: ConsumerTable::new(&handle),
             searches: Default::default(),
             orphans: Default::default(),
+            lockouts: Default::default(),
             keys: ObservedKvState::default(),
             share_checks: Default::default(),
             jobs: Default::default(),

@@ -7,6 +7,7 @@
 //! # Not here
 //! - The stream, and noticing that it has fallen silent: the door.
 
+pub(crate) mod lockouts;
 mod memory;
 pub(crate) mod orphans;
 mod outcome;
@@ -169,6 +170,19 @@ impl WorkerSession {
             alarm: Box::pin(sleep(Duration::ZERO)),
             checked_at: Millis(0),
         })
+    }
+
+    /// Notes whether a worker that brought this many runs has got its stream. If it is refused for lack of memory again
+    /// and again, other workers' waiting acks make room for it.
+    pub fn note_admission(session: &Session, id: &str, runs: usize, refusal: Option<&Failure>) {
+        let (lockouts, user) = (&session.service().0.lockouts, session.claim().user);
+        match refusal {
+            None => lockouts.admitted(user, id),
+            Some(failure) if failure.kind == ErrorKind::Overloaded && runs > 0 => {
+                lockouts.refused(user, id, runs * ADOPTED_RUN_BYTES);
+            }
+            Some(_) => {}
+        }
     }
 
     /// Adds or changes a handler. One that cannot work ends alone; see [`WorkerSession::take_failure`].
@@ -545,14 +559,22 @@ impl WorkerSession {
 
     /// Moves waiting acks out of the pool for requests, which is small, and which all other calls have to pass through.
     fn keep_or_shed_waiting_acks(&mut self, key: SubscriptionKey, has_call_failed: bool, now: Millis) {
+        // Nobody would send an orphaned ack again, so it doesn't make room for a worker that is locked out.
+        let lockouts = &self.session.service().0.lockouts;
+        let lockout_bytes = lockouts.bytes_needed(self.stream.user).filter(|_| self.orphaned.is_none());
+
         let mut keep_or_shed = |ack: &mut Outcome, bytes| {
-            if !ack.is_in_request() {
+            // An ack that is kept has been charged already.
+            let uncharged_bytes = ack.is_in_request().then_some(bytes);
+            if uncharged_bytes.is_none() && lockout_bytes.is_none() {
                 return;
             }
-            if ack.has_contents() && !self.memory.has_room_for_ack(bytes) {
+
+            let needed = uncharged_bytes.unwrap_or(0) + lockout_bytes.unwrap_or(0);
+            if ack.has_contents() && !self.memory.has_room_for_ack(needed) {
                 ack.shed();
                 self.shed_at = Some(now);
-            } else {
+            } else if ack.is_in_request() {
                 ack.keep(self.memory.take_for_outcome(bytes));
             }
         };

@@ -153,6 +153,21 @@ impl Stream {
     ) -> Result<Self, Failure> {
         let open =
             first.open.take().ok_or_else(|| protocol("the first message of the stream must have `open`"))?;
+        let (id, runs) = (open.id.clone(), open.runs.len());
+
+        let stream = Self::admit(session.clone(), link, crowds, open, std::mem::take(&mut first.handlers));
+        WorkerSession::note_admission(&session, &id, runs, stream.as_ref().err());
+        stream
+    }
+
+    /// Sets up the worker's handlers, and adopts its runs.
+    fn admit(
+        session: Session,
+        link: Option<ClientConnection>,
+        crowds: &ConsumerCounts,
+        open: v1::work_request::Open,
+        handlers: Vec<v1::work_request::Handler>,
+    ) -> Result<Self, Failure> {
         let origin = convert::origin(&open, link.as_ref())?;
 
         let worker = WorkerSession::open(session.clone(), open.id, open.epoch, origin)?;
@@ -166,7 +181,7 @@ impl Stream {
             fingerprints: BTreeMap::new(),
             allows_quiet: open.allows_quiet,
         };
-        stream.set_handlers(std::mem::take(&mut first.handlers))?;
+        stream.set_handlers(handlers)?;
 
         let now = stream.session.service().handle().wall();
         stream.worker.reserve_adoptions(open.runs.len(), 0)?;

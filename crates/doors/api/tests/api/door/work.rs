@@ -23,13 +23,22 @@ impl Work {
         handlers: Vec<Handler>,
         runs: &[&Begin],
     ) -> Self {
+        Self::open_named("worker", channel, token, handlers, runs).await
+    }
+
+    pub(crate) async fn open_named(
+        id: &str,
+        channel: Channel,
+        token: Option<&str>,
+        handlers: Vec<Handler>,
+        runs: &[&Begin],
+    ) -> Self {
         let epoch = if runs.is_empty() { 1 } else { 2 };
         let runs = runs
             .iter()
             .map(|begin| Run { run: begin.run, ticket: begin.ticket.clone(), stopped: 0 })
             .collect();
-        Self::open_as(channel, token, handlers, Open { id: "worker".into(), epoch, runs, ..Open::default() })
-            .await
+        Self::open_as(channel, token, handlers, Open { id: id.into(), epoch, runs, ..Open::default() }).await
     }
 
     async fn open_as(channel: Channel, token: Option<&str>, handlers: Vec<Handler>, open: Open) -> Self {

@@ -139,6 +139,45 @@ async fn orphaned_acks_make_room_for_the_next_stream_of_their_worker() {
     cluster.assert_succeeds_once(id).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_acks_make_room_for_another_worker_that_reconnects() {
+    const RESULT_BYTES: usize = 60_000;
+
+    let cluster = Secured::start(1).await;
+    let ids = [cluster.push("mail/a").await, cluster.push("mail/b").await];
+    let token = cluster.add_ann(&["consumer"]).await;
+    cluster.limit_storage(1).await;
+    let open = async |id, queue, runs: &[&Begin]| {
+        Work::open_named(id, cluster.channel(), Some(&token), vec![handler(1, queue)], runs).await
+    };
+
+    let mut waiting = open("waiting", "mail/a", &[]).await;
+    let waiting_run = waiting.until(|reply| reply.begin.pop()).await;
+    waiting.say(ack(&waiting_run, RESULT_BYTES)).await;
+    waiting.until(|reply| reply.warnings.pop()).await;
+
+    let mut busy = open("busy", "mail/b", &[]).await;
+    let busy_run = busy.until(|reply| reply.begin.pop()).await;
+    busy.break_off().await;
+
+    // A host accepts new streams up to this percentage of the user's share.
+    let mut ballast = cluster.fill_stream_memory(&token).await;
+    while ballast.grow_within(1 << 10, 85).is_ok() {}
+
+    let reconnect = async || open("busy", "mail/b", &[&busy_run]).await.accepted().await;
+    let busy = until("the busy worker has reconnected", reconnect).await;
+    busy.say(ack(&busy_run, 0)).await;
+
+    // The other worker has to send its ack again.
+    drop(ballast);
+    cluster.limit_storage(0).await;
+    let resending = open("waiting", "mail/a", &[&waiting_run]).await;
+    resending.say(ack(&waiting_run, RESULT_BYTES)).await;
+    for id in ids {
+        cluster.assert_succeeds_once(id).await;
+    }
+}
+
 /// The worker may have moved to another host, and have leases that an outdated consumer would give back.
 #[tokio::test(flavor = "multi_thread")]
 async fn p3_the_orphaned_acks_of_a_broken_stream_open_no_consumer_at_a_new_leader() {
