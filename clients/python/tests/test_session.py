@@ -7,7 +7,7 @@ import pytest
 from z4 import CheckFirst, Counts, FixRequest
 from z4._consumer import Consumer
 from z4._endpoints import Endpoints
-from z4._link import Link
+from z4._link import SILENCE_MAX, SLOW_LINK_WINDOW, Link
 from z4._rules import rules
 from z4._session import Session
 from z4._slots import HUNG_MAX, Run, Slots
@@ -31,8 +31,9 @@ class Passive(Consumer):
 class Recorder:
     """A stream that keeps its requests."""
 
-    def __init__(self, address: str, now: float) -> None:
-        self.address, self.called_at = address, now
+    def __init__(self, address: str, now: float, avoids_grpc: bool) -> None:
+        self.address, self.called_at, self.avoids_grpc = address, now, avoids_grpc
+        self.partial_reply_at = 0.0
         self.requests: List[pb.WorkRequest] = []
         self.send = self.requests.append
 
@@ -49,7 +50,7 @@ class Rig:
         checked = rules(queues, concurrency=concurrency, **options)
         self.consumer = Passive(checked, Slots(concurrency, checked.total, lambda: None))
         endpoints = Endpoints(["a:1", "b:1"])
-        self.link = Link(self.session, endpoints, lambda: Recorder(endpoints.address(), self.now))
+        self.link = Link(self.session, endpoints, lambda slow: Recorder(endpoints.address(), self.now, slow))
         self.session.add([self.consumer], self.now)
         self.step()
 
@@ -89,6 +90,31 @@ def test_the_host_is_told_the_order_or_the_weights_of_the_queues() -> None:
     for queues, shares in ((["a", "b/*"], [(0, 1), (1, 1)]), ({"a": 3, "b/*": 1}, [(0, 3), (0, 1)])):
         sources = Rig(queues).consumer.handler().sources
         assert {each.queue: (each.rank, each.weight) for each in sources} == dict(zip(queues, shares))
+
+
+def test_a_worker_avoids_grpc_while_its_link_seems_slow() -> None:
+    rig = Rig()
+    for _ in range(2):
+        assert not rig.link.stream.avoids_grpc
+        rig.hear()
+        rig.step(SILENCE_MAX)
+        rig.step(1)
+    slow = rig.link.stream
+    assert slow.avoids_grpc
+
+    rig.hear()
+    for _ in range(3):
+        slow.partial_reply_at = rig.now
+        rig.step(SILENCE_MAX - 1)
+    rig.begin(1)
+    run = rig.take()
+    rig.now += SLOW_LINK_WINDOW
+    rig.hear()
+    assert rig.link.stream is slow, "a worker with runs keeps its stream"
+
+    rig.finish(run)
+    rig.hear(confirmed=[1])
+    assert not rig.link.stream.avoids_grpc
 
 
 def test_the_next_host_is_told_all_that_the_last_one_has_not_confirmed() -> None:

@@ -58,6 +58,7 @@ pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
         case!(One, real_proxies::tasks_outlive_a_reload_and_a_restart).behind(ProxyKind::HaproxyHttp),
         case!(One, deploys::no_error_page_ends_a_worker),
         case!(One, connections::large_outcomes_are_repeated_over_a_narrow_link),
+        case!(One, connections::a_large_task_arrives_over_a_narrow_link),
         case!(One, values::awkward_values_cross_between_all_languages),
         case!(One, outages::a_bucket_moves),
         case!(Three, outages::tokens_are_large_after_a_rescue),

@@ -203,6 +203,13 @@ class Channels:
                 return TryAgain(error.message, "UNREACHABLE")
         return error
 
+    def without_grpc(self, address: str, channel: Channel) -> Any:
+        """Returns a channel of `_http2` with the same credentials as `channel`."""
+        if not channel.credentials:
+            return _without_grpc(address)
+        roots, _ = channel.credentials
+        return _without_grpc(address, self._context(roots), roots.name)
+
     def take_all(self) -> List[Channel]:
         """Forgets all channels, and returns them for the caller to close."""
         with self._lock:

@@ -96,6 +96,11 @@ class Hosts:
         except concurrent.futures.TimeoutError:
             raise unreachable(address, "timed out") from None
 
+    def transport(self, address: str, avoids_grpc: bool) -> Any:
+        """Returns what makes the calls to a host: a channel of gRPC, or of `_http2`. It fails like `channel`."""
+        channel = self.channel(address, self.timeout)
+        return self._channels.without_grpc(address, channel) if avoids_grpc and channel.is_of_grpc else channel.grpc
+
     def close_channels(self) -> None:
         """Closes all connections."""
         for channel in self._channels.take_all():

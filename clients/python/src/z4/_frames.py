@@ -49,6 +49,8 @@ class Call:
         self.headers: Metadata = ()
         self.trailers: Metadata = ()
         self.has_ended = False
+        #: How many bytes of messages have come, including those of an incomplete one.
+        self.received_bytes = 0
         #: Whether the server has said that it will not look at this call.
         self.is_refused = False
 
@@ -66,6 +68,7 @@ class Call:
     def _receive(self, data: bytes) -> None:
         """Each message begins with a byte that says "not compressed", and four bytes for its length."""
         self._received += data
+        self.received_bytes += len(data)
         while len(self._received) >= (end := 5 + int.from_bytes(self._received[1:5], "big")):
             self.replies.append(bytes(self._received[5:end]))
             del self._received[:end]

@@ -3,6 +3,7 @@
 `Channel` has the few functions of `grpc.Channel` that we use, and fails with the same errors. Each call under way has a
 connection of its own, which the calling thread reads and writes. So there is no thread in the background, and nothing
 that another fork could leave half done. A call also takes less CPU time, so Celery's calls always come here.
+So does a worker on a slow link, because only here can it see that a large reply is still arriving.
 
 Under gevent, any task can block the thread that reads a stream. So there a thread of the system sends pings.
 
@@ -161,6 +162,8 @@ class Stream:
 
     #: Whether other threads add requests, and the host must hear from us even while nobody reads.
     is_lasting = False
+    #: When part of an answer has last come without completing it.
+    partial_reply_at = -math.inf
 
     def __init__(self, channel: Channel, path: str, metadata: Metadata, write: Any, read: Any) -> None:
         self._channel, self._path, self._metadata, self._write, self._read = channel, path, metadata, write, read
@@ -215,7 +218,10 @@ class Stream:
                     green.original("_thread", "start_new_thread")(connection.ping_while_unused, ())
 
             while not self._call.has_ended and not self._is_cancelled:
+                received_bytes = self._call.received_bytes
                 connection.exchange(math.inf, self._bell)
+                if self._call.received_bytes > received_bytes and not self._call.replies:
+                    self.partial_reply_at = time.monotonic()
                 yield True
 
             has_ended = self._call.has_ended

@@ -4,6 +4,9 @@ Nobody extends our leases while we have no stream, and a queue's `takeover_delay
 worker with runs goes to the next host at once, and never pauses for long. An idle worker can take its time, and lets
 the others go first if there is a crowd.
 
+gRPC shows only whole replies, so a large task on a slow link looks like a host that has fallen silent. If that happens
+twice, the next stream goes through `_http2`, which sees each byte. We prefer gRPC because its pings don't need the GIL.
+
 Like `Session`, a `Link` has no threads and no network.
 """
 
@@ -28,6 +31,8 @@ QUIET_MAX = 1.5
 """After so many seconds without a request we send an empty one, because a proxy does not pass our pings on."""
 SILENCE_MAX = 4.0
 """We leave a host that has been silent for so many seconds."""
+SLOW_LINK_WINDOW = 600.0
+"""Two timeouts of open streams within so many seconds suggest a slow link. So long without a large reply ends that."""
 AWAY_MAX = 0.5
 """The longest back-off while we have runs, in seconds."""
 SPREAD_MIN = 3.0
@@ -42,9 +47,9 @@ WARN_EVERY = 60.0
 
 
 class Link:
-    """The streams of a session, one after the other. `connect` makes one."""
+    """The streams of a session, one after the other. `connect` makes one, and is told whether to avoid gRPC."""
 
-    def __init__(self, session: Session, endpoints: Endpoints, connect: Callable[[], Stream]) -> None:
+    def __init__(self, session: Session, endpoints: Endpoints, connect: Callable[[bool], Stream]) -> None:
         self.stream: Optional[Stream] = None
         #: Whether the host has accepted the stream.
         self.is_open = False
@@ -66,6 +71,9 @@ class Link:
         #: Whether any host has accepted a stream, and when the first one has said that it is too old.
         self._has_worked = False
         self._too_old_since = math.inf
+        #: When an open stream has last timed out, and whether we blame the link for that.
+        self._timed_out_at = -math.inf
+        self._is_slow = False
 
     def heard(self, stream: Stream, news: News, now: float) -> None:
         """Handles a reply or the end of a stream, unless we have given that stream up."""
@@ -92,13 +100,17 @@ class Link:
         """Opens a stream if it needs one, and sends all that waits. Returns when to call it again."""
         if self.stream and self.silent_at() <= now:
             self._ended(self.stream, CheckFirst(f"{self.stream.address} is silent", "DEADLINE_EXCEEDED"), now)
+        if self._may_return_to_grpc(now):
+            self._is_slow = False
+            self.close()
+            self._session.disconnected()
         if self._session.error:
             return math.inf
         if not self.stream and now < self._paused_until:
             return self._paused_until
 
         if not self.stream:
-            self.stream = self._connect()
+            self.stream = self._connect(self._is_slow)
             self._made_at = now
             self._send(self.stream, self._session.opening(now), now)
         self._send(self.stream, self._session.requests(now), now)
@@ -120,13 +132,19 @@ class Link:
         # The search for a host has timeouts of its own.
         if not self.stream or self.stream.called_at is None:
             return math.inf
-        return max(self.stream.called_at, self._heard_at) + SILENCE_MAX
+        return max(self.stream.called_at, self._heard_at, self.stream.partial_reply_at) + SILENCE_MAX
 
     def close(self) -> None:
         """Gives the stream up."""
         if self.stream:
             self.stream.cancel()
         self.stream, self.is_open = None, False
+
+    def _may_return_to_grpc(self, now: float) -> bool:
+        """Returns whether the link has shown no sign of being slow for a while, and a new stream would risk no run."""
+        if not (self._is_slow and self.stream and self.is_open) or self._session.runs:
+            return False
+        return max(self._made_at, self.stream.partial_reply_at) + SLOW_LINK_WINDOW <= now
 
     def _send(self, stream: Stream, requests: Iterable[pb.WorkRequest], now: float) -> None:
         for request in requests:
@@ -139,6 +157,11 @@ class Link:
         if not self._session.consumers:
             return
         self._session.disconnected()
+
+        # The answer to one of gRPC's own pings can also be stuck behind a large reply.
+        if was_open and (error.reason == "DEADLINE_EXCEEDED" or "timeout" in error.message):
+            self._is_slow |= now < self._timed_out_at + SLOW_LINK_WINDOW
+            self._timed_out_at = now
 
         if self._is_final(stream.address, error, now):
             self._session.refused(error, now)

@@ -6,6 +6,7 @@ stop or changing its host.
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from typing import Any, Callable, Optional, Union
@@ -30,10 +31,11 @@ News = Union[pb.WorkReply, Error, None]
 class Stream:
     """Gives all that happens to `post`. None of its methods waits."""
 
-    def __init__(self, cluster: Cluster, post: Callable[[Stream, News], None]) -> None:
+    def __init__(self, cluster: Cluster, post: Callable[[Stream, News], None], avoids_grpc: bool = False) -> None:
         self.address = cluster.endpoints.address()
         #: When the call was made. None while we look for a host.
         self.called_at: Optional[float] = None
+        self._avoids_grpc = avoids_grpc
         self._cluster = cluster
         self._post = post
         self._requests = Requests()
@@ -45,6 +47,11 @@ class Stream:
             threading.Thread(target=self._run, name="z4-stream", daemon=True).start()
         except RuntimeError as error:
             post(self, _broken(error))
+
+    @property
+    def partial_reply_at(self) -> float:
+        """When part of a reply has last come. gRPC shows only whole replies, so with gRPC this never happens."""
+        return getattr(self._call, "partial_reply_at", -math.inf)
 
     def send(self, request: pb.WorkRequest) -> None:
         """Sends a request."""
@@ -70,7 +77,7 @@ class Stream:
         cluster, began = self._cluster, time.monotonic()
         forking.note_peer(self.address)
         try:
-            work = cluster.channel(self.address, cluster.timeout).grpc.stream_stream(
+            work = cluster.transport(self.address, self._avoids_grpc).stream_stream(
                 WORK,
                 request_serializer=pb.WorkRequest.SerializeToString,
                 response_deserializer=pb.WorkReply.FromString,

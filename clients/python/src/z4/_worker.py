@@ -20,6 +20,7 @@ import threading
 import time
 from collections import deque
 from dataclasses import replace
+from functools import partial
 from typing import Any, Callable, Deque, Iterator, List, Sequence, Tuple
 
 from z4 import _forking as forking
@@ -78,7 +79,7 @@ class Worker:
         self.joiners = 0
         self._cluster = Cluster(hosts.target, hosts.timeout, PING_AFTER)
         self._cluster.endpoints = hosts.endpoints
-        self._link = Link(self.session, hosts.endpoints, lambda: Stream(self._cluster, self._post_news))
+        self._link = Link(self.session, hosts.endpoints, partial(Stream, self._cluster, self._post_news))
         self._events: queue.SimpleQueue[Tuple[Callable[..., object], Tuple[Any, ...]]] = queue.SimpleQueue()
         self._deferred: Deque[Tuple[Callable[..., object], Tuple[Any, ...]]] = deque()
         self._deferred_since = math.inf

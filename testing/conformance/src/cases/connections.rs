@@ -59,6 +59,20 @@ pub(super) async fn large_outcomes_are_repeated_over_a_narrow_link(test: &TestCa
     test.done_once(&worker, &ids).await
 }
 
+/// A host is not silent while its reply is arriving.
+pub(super) async fn a_large_task_arrives_over_a_narrow_link(test: &TestCase<'_>) -> Result<()> {
+    /// Its download outlasts the worker's timeout for a silent host.
+    const PAYLOAD_BYTES: usize = 700_000;
+
+    let proxy = test.proxy().await?;
+    let worker = test.worker_at(&proxy.address, 1).await?;
+    test.serves(&worker).await?;
+
+    proxy.set(Network::Narrow);
+    let ids = test.add_all(vec![NewTask::new(vec![7; PAYLOAD_BYTES]).metadata("do", "gate")]).await?;
+    worker.begins_all(&ids).await
+}
+
 pub(super) async fn an_ack_or_its_answer_is_lost(test: &TestCase<'_>) -> Result<()> {
     for network in [Network::LosesAnswers, Network::Silent] {
         let proxy = test.proxy().await?;
