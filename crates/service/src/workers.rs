@@ -84,6 +84,24 @@ impl HandlerSpec {
     }
 }
 
+/// What a worker brings from its earlier streams.
+#[derive(Debug, Clone, Default)]
+pub struct Adoptions {
+    /// How many runs it has.
+    pub runs: usize,
+    /// How many queues they come from. A queue counts once for each handler.
+    pub queues: usize,
+    /// The worker's handlers, including those that it has removed while their runs go on.
+    pub handlers: BTreeSet<HandlerId>,
+}
+
+impl Adoptions {
+    /// Returns the memory that they take, if this many of the handlers have to be paid for.
+    fn bytes(&self, handlers: usize) -> usize {
+        self.runs * ADOPTED_RUN_BYTES + self.queues * SUBSCRIPTION_BYTES + handlers * HANDLER_BYTES
+    }
+}
+
 /// One stream of a worker process. Dropping it counts as a crash, so call [`WorkerSession::leave`].
 pub struct WorkerSession {
     session: Session,
@@ -172,14 +190,14 @@ impl WorkerSession {
         })
     }
 
-    /// Notes whether a worker that brought this many runs has got its stream. If it is refused for lack of memory again
-    /// and again, other workers' waiting acks make room for it.
-    pub fn note_admission(session: &Session, id: &str, runs: usize, refusal: Option<&Failure>) {
+    /// Notes whether a worker has got its stream. If it is repeatedly refused because there is no memory for its runs,
+    /// other workers' waiting acks make room for it.
+    pub fn note_admission(session: &Session, id: &str, adoptions: &Adoptions, refusal: Option<&Failure>) {
         let (lockouts, user) = (&session.service().0.lockouts, session.claim().user);
         match refusal {
             None => lockouts.admitted(user, id),
-            Some(failure) if failure.kind == ErrorKind::Overloaded && runs > 0 => {
-                lockouts.refused(user, id, runs * ADOPTED_RUN_BYTES);
+            Some(failure) if failure.kind == ErrorKind::Overloaded && adoptions.runs > 0 => {
+                lockouts.refused(user, id, adoptions.bytes(adoptions.handlers.len()));
             }
             Some(_) => {}
         }
@@ -254,9 +272,9 @@ impl WorkerSession {
     ///
     /// # Errors
     /// `Overloaded` if the user's share of `stream_bytes` has no room for them.
-    pub fn reserve_adoptions(&mut self, runs: usize, queues: usize) -> Result<(), Failure> {
-        // Each queue may belong to a handler that the worker no longer has.
-        self.memory.reserve(runs * ADOPTED_RUN_BYTES + queues * (HANDLER_BYTES + SUBSCRIPTION_BYTES))
+    pub fn reserve_adoptions(&mut self, adoptions: &Adoptions) -> Result<(), Failure> {
+        let removed_handlers = adoptions.handlers.iter().filter(|id| !self.handlers.contains_key(id));
+        self.memory.reserve(adoptions.bytes(removed_handlers.count()))
     }
 
     /// Takes over a run from an earlier stream, before the first [`WorkerSession::next`].
@@ -565,13 +583,11 @@ impl WorkerSession {
 
         let mut keep_or_shed = |ack: &mut Outcome, bytes| {
             // An ack that is kept has been charged already.
-            let uncharged_bytes = ack.is_in_request().then_some(bytes);
-            if uncharged_bytes.is_none() && lockout_bytes.is_none() {
-                return;
-            }
+            let uncharged_bytes = if ack.is_in_request() { bytes } else { 0 };
+            let is_over_limit = ack.is_in_request() && !self.memory.has_room_for_ack(bytes);
+            let locks_out = lockout_bytes.is_some_and(|needed| !self.memory.would_admit(needed + uncharged_bytes));
 
-            let needed = uncharged_bytes.unwrap_or(0) + lockout_bytes.unwrap_or(0);
-            if ack.has_contents() && !self.memory.has_room_for_ack(needed) {
+            if ack.has_contents() && (is_over_limit || locks_out) {
                 ack.shed();
                 self.shed_at = Some(now);
             } else if ack.is_in_request() {

@@ -29,6 +29,8 @@ pub(super) const ADOPTED_RUN_BYTES: usize = TASK_BYTES + 2 * VERDICT_BYTES;
 
 /// Reservations leave the rest of a user's share to the tasks of workers that are already connected.
 const RESERVABLE_PERCENT: usize = 85;
+/// Covers a refused worker's queue names, and what other workers take before its next attempt.
+const ADMISSION_MARGIN_PERCENT: usize = 2;
 /// How many tasks a stream may hold while its user stays within each percentage of its share. Large workers are
 /// throttled first, which leaves room for workers that reconnect.
 const TASK_LIMITS: [(usize, usize); 3] = [(50, usize::MAX), (75, 256), (100, 16)];
@@ -73,6 +75,11 @@ impl WorkerMemory {
     /// Returns whether keeping an ack of this size would stay within [`WAITING_ACKS_PERCENT`] of the user's share.
     pub(super) fn has_room_for_ack(&self, bytes: usize) -> bool {
         self.pool.has_room_within(self.permit.claim(), bytes, WAITING_ACKS_PERCENT)
+    }
+
+    /// Returns whether another stream of this user could reserve this many bytes, with a margin.
+    pub(super) fn would_admit(&self, bytes: usize) -> bool {
+        self.pool.has_room_within(self.permit.claim(), bytes, RESERVABLE_PERCENT - ADMISSION_MARGIN_PERCENT)
     }
 
     /// Charges the memory of an outcome that is kept.

@@ -18,7 +18,7 @@
 mod backpressure;
 mod convert;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::work_request::finished::Outcome;
 use z4_proto::v1::workers_server::Workers;
-use z4_service::{CALL_DEFAULT, ClaimPurpose, Delivery, PoolKind, PoolPermit, Session, WorkerSession};
-use z4_task_shard::DisconnectReason;
+use z4_service::{Adoptions, CALL_DEFAULT, ClaimPurpose, Delivery, PoolKind, PoolPermit, Session, WorkerSession};
+use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::command::LeaseVerdict;
 use z4_types::limits::{CONSUMER_SILENCE_MS_MIN, LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};
 use z4_types::{DurationMs, Failure, cut};
@@ -153,10 +153,12 @@ impl Stream {
     ) -> Result<Self, Failure> {
         let open =
             first.open.take().ok_or_else(|| protocol("the first message of the stream must have `open`"))?;
-        let (id, runs) = (open.id.clone(), open.runs.len());
+        let (id, handlers) = (open.id.clone(), std::mem::take(&mut first.handlers));
+        let origin = convert::origin(&open, link.as_ref())?;
+        let adoptions = convert::adoptions(&open, &handlers, session.service().handle().wall())?;
 
-        let stream = Self::admit(session.clone(), link, crowds, open, std::mem::take(&mut first.handlers));
-        WorkerSession::note_admission(&session, &id, runs, stream.as_ref().err());
+        let stream = Self::admit(session.clone(), link, crowds, open, origin, handlers, &adoptions);
+        WorkerSession::note_admission(&session, &id, &adoptions, stream.as_ref().err());
         stream
     }
 
@@ -166,10 +168,10 @@ impl Stream {
         link: Option<ClientConnection>,
         crowds: &ConsumerCounts,
         open: v1::work_request::Open,
+        origin: ConsumerOrigin,
         handlers: Vec<v1::work_request::Handler>,
+        adoptions: &Adoptions,
     ) -> Result<Self, Failure> {
-        let origin = convert::origin(&open, link.as_ref())?;
-
         let worker = WorkerSession::open(session.clone(), open.id, open.epoch, origin)?;
         let mut stream = Self {
             session,
@@ -184,18 +186,9 @@ impl Stream {
         stream.set_handlers(handlers)?;
 
         let now = stream.session.service().handle().wall();
-        stream.worker.reserve_adoptions(open.runs.len(), 0)?;
-        let mut subscriptions = BTreeSet::new();
+        stream.worker.reserve_adoptions(adoptions)?;
         for run in open.runs {
             let ticket = convert::ticket(&run.ticket, now)?;
-            if subscriptions.insert((ticket.handler, ticket.queue.clone())) {
-                stream.worker.reserve_adoptions(0, 1)?;
-            }
-            if subscriptions.len() > 2 * WORKER_QUEUES_MAX {
-                return Err(protocol(
-                    "the worker's running tasks belong to more queues than one worker may consume",
-                ));
-            }
             stream.worker.adopt(RunId(run.run), &ticket, convert::told(run.stopped()));
         }
         Ok(stream)

@@ -1,5 +1,6 @@
 //! Converts the messages of a worker's stream.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use prost::Message;
@@ -7,12 +8,12 @@ use z4_port::{ClientConnection, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::work_request::finished::Outcome;
 use z4_proto::v1::{self, work_reply, work_request};
-use z4_service::{ConsumeOptions, Delivery, HandlerSpec, QueueSources};
+use z4_service::{Adoptions, ConsumeOptions, Delivery, HandlerSpec, QueueSources};
 use z4_task_shard::ConsumerOrigin;
 use z4_tasks::command::{AttemptReport, LeaseVerdict};
 use z4_types::limits::CONSUMER_CREDIT_TASKS_MAX;
 use z4_types::{DurationMs, Failure, LeaseToken, Millis, QueueName, TaskId, reason};
-use z4_worker::dispatch::{HandlerId, HandlerOptions, RunId, RunResumeInfo, WorkerInstruction};
+use z4_worker::dispatch::{HandlerId, HandlerOptions, RunId, RunResumeInfo, WORKER_QUEUES_MAX, WorkerInstruction};
 use z4_worker::{PoolLimits, StopReason, SubscriptionPriority};
 
 use crate::convert::{consumer_name, lease_wish, queue_name, settlement_of};
@@ -145,6 +146,26 @@ fn sources(given: &[work_request::Source]) -> Result<QueueSources, Failure> {
         }
     }
     Ok(sources)
+}
+
+/// Counts what a worker brings, so that its memory can be reserved before anything is adopted.
+pub(super) fn adoptions(
+    open: &work_request::Open,
+    declared: &[work_request::Handler],
+    now: Millis,
+) -> Result<Adoptions, Failure> {
+    let mut subscriptions = BTreeSet::new();
+    for run in &open.runs {
+        let RunResumeInfo { handler, queue, .. } = ticket(&run.ticket, now)?;
+        subscriptions.insert((handler, queue));
+        if subscriptions.len() > 2 * WORKER_QUEUES_MAX {
+            return Err(protocol("the worker's running tasks belong to more queues than one worker may consume"));
+        }
+    }
+
+    let declared = declared.iter().take(WORKER_QUEUES_MAX).map(|handler| HandlerId(handler.number));
+    let handlers = declared.chain(subscriptions.iter().map(|(handler, _)| *handler)).collect();
+    Ok(Adoptions { runs: open.runs.len(), queues: subscriptions.len(), handlers })
 }
 
 /// Reads a ticket. Its time limit is what is left at the wall time `now`.
