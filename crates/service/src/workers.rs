@@ -585,7 +585,8 @@ impl WorkerSession {
             // An ack that is kept has been charged already.
             let uncharged_bytes = if ack.is_in_request() { bytes } else { 0 };
             let is_over_limit = ack.is_in_request() && !self.memory.has_room_for_ack(bytes);
-            let locks_out = lockout_bytes.is_some_and(|needed| !self.memory.would_admit(needed + uncharged_bytes));
+            let locks_out =
+                lockout_bytes.is_some_and(|needed| !self.memory.would_admit(needed + uncharged_bytes));
 
             if ack.has_contents() && (is_over_limit || locks_out) {
                 ack.shed();

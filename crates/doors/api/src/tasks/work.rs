@@ -33,7 +33,9 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::work_request::finished::Outcome;
 use z4_proto::v1::workers_server::Workers;
-use z4_service::{Adoptions, CALL_DEFAULT, ClaimPurpose, Delivery, PoolKind, PoolPermit, Session, WorkerSession};
+use z4_service::{
+    Adoptions, CALL_DEFAULT, ClaimPurpose, Delivery, PoolKind, PoolPermit, Session, WorkerSession,
+};
 use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::command::LeaseVerdict;
 use z4_types::limits::{CONSUMER_SILENCE_MS_MIN, LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};

@@ -13,7 +13,9 @@ use z4_task_shard::ConsumerOrigin;
 use z4_tasks::command::{AttemptReport, LeaseVerdict};
 use z4_types::limits::CONSUMER_CREDIT_TASKS_MAX;
 use z4_types::{DurationMs, Failure, LeaseToken, Millis, QueueName, TaskId, reason};
-use z4_worker::dispatch::{HandlerId, HandlerOptions, RunId, RunResumeInfo, WORKER_QUEUES_MAX, WorkerInstruction};
+use z4_worker::dispatch::{
+    HandlerId, HandlerOptions, RunId, RunResumeInfo, WORKER_QUEUES_MAX, WorkerInstruction,
+};
 use z4_worker::{PoolLimits, StopReason, SubscriptionPriority};
 
 use crate::convert::{consumer_name, lease_wish, queue_name, settlement_of};
@@ -159,7 +161,9 @@ pub(super) fn adoptions(
         let RunResumeInfo { handler, queue, .. } = ticket(&run.ticket, now)?;
         subscriptions.insert((handler, queue));
         if subscriptions.len() > 2 * WORKER_QUEUES_MAX {
-            return Err(protocol("the worker's running tasks belong to more queues than one worker may consume"));
+            return Err(protocol(
+                "the worker's running tasks belong to more queues than one worker may consume",
+            ));
         }
     }
 

@@ -178,6 +178,33 @@ async fn waiting_acks_make_room_for_another_worker_that_reconnects() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_with_runs_in_many_queues_needs_no_more_memory_to_reconnect() {
+    const QUEUES: usize = 40;
+
+    let cluster = Secured::start(1).await;
+    for number in 0..QUEUES {
+        cluster.push(&format!("mail/{number}")).await;
+    }
+    let token = cluster.add_ann(&["consumer"]).await;
+    let handlers = vec![Handler { concurrency: QUEUES as u32, ..handler(1, "mail/*") }];
+    let mut first = Work::open(cluster.channel(), Some(&token), handlers.clone(), &[]).await;
+    let begins = first.until(|reply| (reply.begin.len() == QUEUES).then(|| reply.begin.clone())).await;
+
+    // Leave the worker what it holds now, and a quarter more for its first extensions.
+    let service = cluster.hosts[0].session().service().clone();
+    let headroom = service.pool(PoolKind::StreamMemory).used() / 4;
+    let mut ballast = cluster.fill_stream_memory(&token).await;
+    while ballast.grow_within(1 << 10, 85).is_ok() {}
+    ballast.shrink(headroom);
+    first.break_off().await;
+
+    let runs = Vec::from_iter(&begins);
+    let reconnect =
+        async || Work::open(cluster.channel(), Some(&token), handlers.clone(), &runs).await.accepted().await;
+    until("the worker has reconnected", reconnect).await;
+}
+
 /// The worker may have moved to another host, and have leases that an outdated consumer would give back.
 #[tokio::test(flavor = "multi_thread")]
 async fn p3_the_orphaned_acks_of_a_broken_stream_open_no_consumer_at_a_new_leader() {
