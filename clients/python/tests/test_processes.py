@@ -13,7 +13,7 @@ from servers import WITHIN, Server, until
 from test_security import Secured
 from workers import Workers, both_clients, consuming
 
-from z4 import Client, NewTask
+from z4 import Client, NewTask, _signals
 
 WAYS = [
     "pool fork",
@@ -138,6 +138,22 @@ def test_a_second_signal_ends_the_worker_and_is_not_the_fault_of_its_task(
         workers.open_gate()  # asyncio waits for its threads.
         assert worker.wait(WITHIN) != 0
     assert left(client, queue) == [("due", 0)]
+
+
+def test_the_echo_of_a_signal_is_not_a_second_signal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_signals, "ECHO_MAX", WITHIN)
+    heard = []
+    before = signal.signal(signal.SIGTERM, lambda *_: heard.append("exit"))
+    try:
+        with _signals.calling(lambda: heard.append("stop")):
+            signal.raise_signal(signal.SIGTERM)
+            signal.raise_signal(signal.SIGTERM)
+            monkeypatch.setattr(_signals, "ECHO_MAX", 0)
+            assert heard == ["stop"]
+            signal.raise_signal(signal.SIGTERM)
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert heard == ["stop", "exit"]
 
 
 @both_clients

@@ -23,9 +23,12 @@ from pathlib import Path
 from typing import Any, Callable
 
 import z4
+from z4 import _signals
 
 ADDRESS, QUEUE, KIND, OPTIONS, FOLDER = sys.argv[1:]
 client = z4.Client(ADDRESS)
+# A test sends its second signal sooner than a person would.
+_signals.ECHO_MAX = 0
 
 
 def note(what: str, task: z4.Task) -> None:

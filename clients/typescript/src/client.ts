@@ -24,6 +24,8 @@ import type { Handler, Middleware } from "./worker/task.ts";
 import { Workers } from "./worker/workers.ts";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+// A wrapper such as npm forwards a signal that we may have received already. We ignore repeats for this long.
+const SIGNAL_ECHO_MS = 500;
 // How long a program can clean up after `run` while a handler runs on without its task.
 const EXIT_AFTER_MS = 1000;
 
@@ -112,12 +114,14 @@ export class Client extends BaseClient implements AsyncDisposable {
     if (this.#workers.isEmpty) throw invalid("there is no worker to run; call consume first");
 
     let hasOsSignal = false;
+    let echoTimer: ReturnType<typeof setTimeout> | undefined;
     const stop = () => {
       hasOsSignal = !signal;
-      unlisten();
+      echoTimer ??= setTimeout(unlisten, SIGNAL_ECHO_MS);
       this.#workers.closeAll();
     };
     const unlisten = () => {
+      clearTimeout(echoTimer);
       signal?.removeEventListener("abort", stop);
       for (const name of SIGNALS) process.off(name, stop);
     };

@@ -41,6 +41,8 @@ withServer("a lingering handler does not end the process while another client dr
     import { Client } from "${import.meta.resolve("../src/index.ts")}";
     const [stuck, slow] = [0, 1].map(() => new Client("${server.address}"));
     const signal = new Promise((resolve) => process.once("SIGTERM", resolve));
+    // A wrapper such as npm forwards the signal once more.
+    signal.then(() => setImmediate(() => process.kill(process.pid, "SIGTERM")));
     stuck.queue("stuck").consume((task) => (task.progress("begun"), sleep(600_000)), { drainTimeout: "1ms" });
     slow.queue("slow").consume(async (task) => {
       task.progress("begun");

@@ -21,6 +21,9 @@ use crate::failure::Failure;
 
 /// A host that went away is tried again for this long, or for `--timeout` if that is longer. A restart takes less time.
 const RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(60);
+/// A wrapper such as `timeout` forwards a signal that we may have received already. A repeat within this time is such
+/// an echo, and not a second request to stop.
+const SIGNAL_ECHO_MAX: Duration = Duration::from_millis(500);
 /// While there is nothing to print, we check this often whether somebody still reads our output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long we wait at a time for a line to be read.
@@ -131,6 +134,7 @@ pub(super) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     heard: u32,
+    heard_at: Option<Instant>,
 }
 
 impl Signals {
@@ -140,6 +144,7 @@ impl Signals {
                 interrupt: signal(SignalKind::interrupt())?,
                 terminate: signal(SignalKind::terminate())?,
                 heard: 0,
+                heard_at: None,
             })
         };
         listen()
@@ -162,7 +167,30 @@ impl Signals {
                 _ = self.interrupt.recv() => {}
                 _ = self.terminate.recv() => {}
             }
-            self.heard += 1;
+            self.count_signal(Instant::now());
         }
+    }
+
+    fn count_signal(&mut self, now: Instant) {
+        if self.heard_at.is_none_or(|at| at + SIGNAL_ECHO_MAX <= now) {
+            (self.heard, self.heard_at) = (self.heard + 1, Some(now));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_echo_of_a_signal_is_not_a_second_signal() {
+        let mut signals = Signals::listen().expect("listens");
+        let first = Instant::now();
+        signals.count_signal(first);
+        signals.count_signal(first + SIGNAL_ECHO_MAX / 2);
+        assert_eq!(signals.heard, 1);
+
+        signals.count_signal(first + SIGNAL_ECHO_MAX);
+        assert_eq!(signals.heard, 2);
     }
 }

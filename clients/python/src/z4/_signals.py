@@ -9,16 +9,20 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import os
 import signal
 import subprocess
 import threading
+import time
 from concurrent.futures import BrokenExecutor
 from typing import Any, Callable, Dict, Iterator, List
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 NOTICE_MAX = 1.0
 """How many seconds a busy worker may need to notice a signal and begin to stop."""
+ECHO_MAX = 0.5
+"""A wrapper such as `timeout` forwards a signal that we may have received already. We ignore repeats for this long."""
 CAUSES_MAX = 32
 """How many causes of an exception we look at. They can form a cycle."""
 _EXIT_CODES = {code for number in SIGNALS for code in (-number, 128 + number)}
@@ -29,6 +33,8 @@ _before: Dict[int, Any] = {}
 _stops: List[Callable[[], None]] = []
 #: The signals that were blocked in a thread before it began to fork.
 _masks: Dict[int, Any] = {}
+#: When the first signal has come.
+_signalled_at = math.inf
 #: Whether `run` has ever been called, so that this process may have tasks.
 _has_started = False
 
@@ -94,13 +100,20 @@ def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
 
 
-def _handle(*_: object) -> None:
-    _restore()
-    for stop in _stops:
-        stop()
+def _handle(number: int, _: object) -> None:
+    global _signalled_at  # noqa: PLW0603
+    if _signalled_at == math.inf:
+        _signalled_at = time.monotonic()
+        for stop in _stops:
+            stop()
+    elif _signalled_at + ECHO_MAX <= time.monotonic():
+        _restore()
+        signal.raise_signal(number)
 
 
 def _restore() -> None:
+    global _signalled_at  # noqa: PLW0603
+    _signalled_at = math.inf
     for number, handler in list(_before.items()):
         # The program may have set a handler of its own since.
         if signal.getsignal(number) is _handle:

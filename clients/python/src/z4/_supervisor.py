@@ -36,8 +36,16 @@ _NOT_SOURCES = ("__pycache__", "node_modules", "site-packages")
 def supervise(command: Sequence[str], processes: int, *, reload: bool) -> int:
     """Runs workers until a signal comes, or until one of them finds that it cannot work. Returns the exit code."""
     received: List[int] = []
+    echo_until = 0.0
+
+    def note_signal(number: int, _: object) -> None:
+        nonlocal echo_until
+        if echo_until <= time.monotonic():
+            echo_until = time.monotonic() + signals.ECHO_MAX
+            received.append(number)
+
     for number in signals.SIGNALS:
-        signal.signal(number, lambda number, _: received.append(number))
+        signal.signal(number, note_signal)
 
     sources = _Sources() if reload else None
     workers = [_Worker(command) for _ in range(processes)]
