@@ -190,16 +190,12 @@ impl WorkerSession {
         })
     }
 
-    /// Notes whether a worker has got its stream. If it is repeatedly refused because there is no memory for its runs,
-    /// other workers' waiting acks make room for it.
-    pub fn note_admission(session: &Session, id: &str, adoptions: &Adoptions, refusal: Option<&Failure>) {
-        let (lockouts, user) = (&session.service().0.lockouts, session.claim().user);
-        match refusal {
-            None => lockouts.admitted(user, id),
-            Some(failure) if failure.kind == ErrorKind::Overloaded && adoptions.runs > 0 => {
-                lockouts.refused(user, id, adoptions.bytes(adoptions.handlers.len()));
-            }
-            Some(_) => {}
+    /// Notes that a worker's stream was refused. If there is repeatedly no memory for its runs, other workers' waiting
+    /// acks make room for it.
+    pub fn note_refusal(session: &Session, id: &str, adoptions: &Adoptions, failure: &Failure) {
+        if failure.kind == ErrorKind::Overloaded && adoptions.runs > 0 {
+            let bytes = adoptions.bytes(adoptions.handlers.len());
+            session.service().0.lockouts.refused(session.claim().user, id, bytes);
         }
     }
 
@@ -274,7 +270,11 @@ impl WorkerSession {
     /// `Overloaded` if the user's share of `stream_bytes` has no room for them.
     pub fn reserve_adoptions(&mut self, adoptions: &Adoptions) -> Result<(), Failure> {
         let removed_handlers = adoptions.handlers.iter().filter(|id| !self.handlers.contains_key(id));
-        self.memory.reserve(adoptions.bytes(removed_handlers.count()))
+        self.memory.reserve(adoptions.bytes(removed_handlers.count()))?;
+
+        // Adopting takes a while. If the worker still counted as locked out, acks would make room for it twice.
+        self.session.service().0.lockouts.admitted(self.stream.user, &self.stream.worker);
+        Ok(())
     }
 
     /// Takes over a run from an earlier stream, before the first [`WorkerSession::next`].

@@ -159,9 +159,8 @@ impl Stream {
         let origin = convert::origin(&open, link.as_ref())?;
         let adoptions = convert::adoptions(&open, &handlers, session.service().handle().wall())?;
 
-        let stream = Self::admit(session.clone(), link, crowds, open, origin, handlers, &adoptions);
-        WorkerSession::note_admission(&session, &id, &adoptions, stream.as_ref().err());
-        stream
+        Self::admit(session.clone(), link, crowds, open, origin, handlers, &adoptions)
+            .inspect_err(|failure| WorkerSession::note_refusal(&session, &id, &adoptions, failure))
     }
 
     /// Sets up the worker's handlers, and adopts its runs.
