@@ -38,7 +38,8 @@ use z4_worker::dispatch::{
 
 use crate::consumers::ConsumerEvent;
 use crate::session::Session;
-use memory::{ADOPTED_RUN_BYTES, HANDLER_BYTES, NAME_BYTES, SUBSCRIPTION_BYTES, WorkerMemory};
+pub use memory::Adoptions;
+use memory::{HANDLER_BYTES, NAME_BYTES, SUBSCRIPTION_BYTES, WorkerMemory};
 use orphans::StreamId;
 use outcome::Outcome;
 use search::SearchResults;
@@ -81,24 +82,6 @@ impl HandlerSpec {
     /// Returns how much of [`WORKER_QUEUES_MAX`] it uses.
     fn source_count(&self) -> usize {
         self.sources.count().max(1)
-    }
-}
-
-/// What a worker brings from its earlier streams.
-#[derive(Debug, Clone, Default)]
-pub struct Adoptions {
-    /// How many runs it has.
-    pub runs: usize,
-    /// How many queues they come from. A queue counts once for each handler.
-    pub queues: usize,
-    /// The worker's handlers, including those that it has removed while their runs go on.
-    pub handlers: BTreeSet<HandlerId>,
-}
-
-impl Adoptions {
-    /// Returns the memory that they take, if this many of the handlers have to be paid for.
-    fn bytes(&self, handlers: usize) -> usize {
-        self.runs * ADOPTED_RUN_BYTES + self.queues * SUBSCRIPTION_BYTES + handlers * HANDLER_BYTES
     }
 }
 
@@ -193,8 +176,9 @@ impl WorkerSession {
     /// Notes that a worker's stream was refused. If there is repeatedly no memory for its runs, other workers' waiting
     /// acks make room for it.
     pub fn note_refusal(session: &Session, id: &str, adoptions: &Adoptions, failure: &Failure) {
-        if failure.kind == ErrorKind::Overloaded && adoptions.runs > 0 {
-            let bytes = adoptions.bytes(adoptions.handlers.len());
+        let bytes = adoptions.bytes(adoptions.handlers.len());
+        let could_fit = memory::could_admit(session.service().pool(PoolKind::StreamMemory), bytes);
+        if failure.kind == ErrorKind::Overloaded && adoptions.runs > 0 && could_fit {
             session.service().0.lockouts.refused(session.claim().user, id, bytes);
         }
     }

@@ -9,11 +9,13 @@
 //!
 //! Sources: ADR-0078.
 
+use std::collections::BTreeSet;
+
 use z4_host::{ClaimPurpose, PoolClaim, PoolPermit, ResourcePool};
 use z4_tasks::command::FollowUp;
 use z4_types::limits::PROGRESS_BYTES_MAX;
 use z4_types::{Failure, TaskId};
-use z4_worker::dispatch::DispatchFootprint;
+use z4_worker::dispatch::{DispatchFootprint, HandlerId};
 
 // Estimates that include the overhead of maps and futures. `cargo xtask e2e resources` checks them.
 const STREAM_BYTES: usize = 8 << 10;
@@ -25,7 +27,7 @@ const VERDICT_BYTES: usize = 256;
 /// What even the shortest string takes from the allocator.
 const ALLOCATION_BYTES: usize = 16;
 /// An adopted run is extended at once, so it also needs room for verdicts.
-pub(super) const ADOPTED_RUN_BYTES: usize = TASK_BYTES + 2 * VERDICT_BYTES;
+const ADOPTED_RUN_BYTES: usize = TASK_BYTES + 2 * VERDICT_BYTES;
 
 /// Reservations leave the rest of a user's share to the tasks of workers that are already connected.
 const RESERVABLE_PERCENT: usize = 85;
@@ -36,6 +38,24 @@ const ADMISSION_MARGIN_PERCENT: usize = 2;
 const TASK_LIMITS: [(usize, usize); 3] = [(50, usize::MAX), (75, 256), (100, 16)];
 /// Waiting acks stay clear of the last of those limits, so that they leave healthy workers their concurrency.
 const WAITING_ACKS_PERCENT: usize = 70;
+
+/// What a worker brings from its earlier streams.
+#[derive(Debug, Clone, Default)]
+pub struct Adoptions {
+    /// How many runs it has.
+    pub runs: usize,
+    /// How many queues they come from. A queue counts once for each handler.
+    pub queues: usize,
+    /// The worker's handlers, including those that it has removed while their runs go on.
+    pub handlers: BTreeSet<HandlerId>,
+}
+
+impl Adoptions {
+    /// Returns the memory that they take, if this many of the handlers have to be paid for.
+    pub(super) fn bytes(&self, handlers: usize) -> usize {
+        self.runs * ADOPTED_RUN_BYTES + self.queues * SUBSCRIPTION_BYTES + handlers * HANDLER_BYTES
+    }
+}
 
 pub(super) struct WorkerMemory {
     pool: ResourcePool,
@@ -115,6 +135,12 @@ impl WorkerMemory {
         let limit = TASK_LIMITS.into_iter().find(|(percent, _)| has_room(*percent));
         limit.map_or(0, |(_, tasks)| tasks.saturating_sub(self.tasks))
     }
+}
+
+/// Returns whether a stream of this size would fit if nothing else were in the pool. No share is the whole pool, so we
+/// leave a generous margin.
+pub(super) fn could_admit(pool: &ResourcePool, bytes: usize) -> bool {
+    bytes <= pool.size() / 100 * (RESERVABLE_PERCENT - 10)
 }
 
 /// Estimates the memory of a decoded follow-up. With many short labels, that is several times its size on the wire.
