@@ -140,6 +140,28 @@ def test_a_second_signal_ends_the_worker_and_is_not_the_fault_of_its_task(
     assert left(client, queue) == [("due", 0)]
 
 
+@pytest.mark.parametrize(
+    "patch", ["from gevent.monkey import patch_all as p", "from eventlet import monkey_patch as p"]
+)
+def test_a_signal_stops_the_main_greenlet_but_not_a_thread(patch: str) -> None:
+    program = f"""{patch}; p()
+import signal, threading
+from z4 import _signals
+
+def in_thread():
+    with _signals.calling(print):
+        print(signal.getsignal(signal.SIGTERM) is signal.SIG_DFL)
+
+thread = threading.Thread(target=in_thread)
+thread.start()
+thread.join()
+with _signals.calling(lambda: print("stop")):
+    signal.raise_signal(signal.SIGTERM)
+"""
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=WITHIN, check=False)
+    assert (ran.returncode, ran.stdout.split()) == (0, ["True", "stop"]), ran.stderr
+
+
 def test_the_echo_of_a_signal_is_not_a_second_signal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_signals, "ECHO_MAX", WITHIN)
     heard = []

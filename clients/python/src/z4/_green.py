@@ -13,6 +13,14 @@ def is_active() -> bool:
     return bool((gevent and gevent.is_module_patched("socket")) or (eventlet and eventlet.is_monkey_patched("socket")))
 
 
+def is_main_greenlet() -> bool:
+    """Returns whether this is the code that the program began with. eventlet hides that from `threading`."""
+    if "eventlet.patcher" not in sys.modules or sys.modules["greenlet"].getcurrent().parent is not None:
+        return False
+    current_thread, main_thread = original("threading", "current_thread"), original("threading", "main_thread")
+    return current_thread() is main_thread()
+
+
 def original(module: str, name: str) -> Any:
     """Returns something from the standard library, as it was before it was replaced."""
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")

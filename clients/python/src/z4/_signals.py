@@ -18,6 +18,8 @@ import time
 from concurrent.futures import BrokenExecutor
 from typing import Any, Callable, Dict, Iterator, List
 
+from z4 import _green as green
+
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 NOTICE_MAX = 1.0
 """How many seconds a busy worker may need to notice a signal and begin to stop."""
@@ -97,7 +99,7 @@ def may_be_ctrl_c(error: BaseException) -> bool:
 
 
 def _is_main_thread() -> bool:
-    return threading.current_thread() is threading.main_thread()
+    return threading.current_thread() is threading.main_thread() or green.is_main_greenlet()
 
 
 def _handle(number: int, _: object) -> None:
