@@ -6,8 +6,9 @@ import pytest
 
 from z4 import CheckFirst, Counts, FixRequest
 from z4._consumer import Consumer
+from z4._download import Download
 from z4._endpoints import Endpoints
-from z4._link import SILENCE_MAX, SLOW_LINK_WINDOW, Link
+from z4._link import PROBE_TIME, SILENCE_MAX, SLOW_LINK_WINDOW, Link
 from z4._rules import rules
 from z4._session import Session
 from z4._slots import HUNG_MAX, Run, Slots
@@ -33,7 +34,7 @@ class Recorder:
 
     def __init__(self, address: str, now: float, avoids_grpc: bool) -> None:
         self.address, self.called_at, self.avoids_grpc = address, now, avoids_grpc
-        self.partial_reply_at = 0.0
+        self.download = Download()
         self.requests: List[pb.WorkRequest] = []
         self.send = self.requests.append
 
@@ -92,28 +93,52 @@ def test_the_host_is_told_the_order_or_the_weights_of_the_queues() -> None:
         assert {each.queue: (each.rank, each.weight) for each in sources} == dict(zip(queues, shares))
 
 
-def test_a_worker_avoids_grpc_while_its_link_seems_slow() -> None:
+def probing() -> Rig:
+    """Returns a worker whose stream has timed out twice."""
     rig = Rig()
     for _ in range(2):
         assert not rig.link.stream.avoids_grpc
         rig.hear()
         rig.step(SILENCE_MAX)
         rig.step(1)
-    slow = rig.link.stream
-    assert slow.avoids_grpc
-
+    assert rig.link.stream.avoids_grpc
     rig.hear()
-    for _ in range(3):
-        slow.partial_reply_at = rig.now
-        rig.step(SILENCE_MAX - 1)
-    rig.begin(1)
-    run = rig.take()
+    return rig
+
+
+def download(rig: Rig, reads: int, seconds_apart: float) -> None:
+    for left in reversed(range(reads)):
+        rig.link.stream.download.note_data(rig.now, not left, bool(left))
+        rig.step(seconds_apart)
+    rig.hear()
+
+
+def test_a_worker_avoids_grpc_while_its_replies_are_slow() -> None:
+    rig = probing()
+    slow = rig.link.stream
+    download(rig, reads=10, seconds_apart=SILENCE_MAX - 1)
+    assert rig.link.stream is slow
+
     rig.now += SLOW_LINK_WINDOW
     rig.hear()
-    assert rig.link.stream is slow, "a worker with runs keeps its stream"
+    assert not rig.link.stream.avoids_grpc
 
-    rig.finish(run)
-    rig.hear(confirmed=[1])
+
+def test_a_busy_worker_returns_to_grpc_if_its_large_replies_are_fast() -> None:
+    rig = probing()
+    rig.begin(1)
+    for _ in range(10):
+        download(rig, reads=2, seconds_apart=PROBE_TIME / 20)
+    rig.step(PROBE_TIME / 20)
+    assert not rig.link.stream.avoids_grpc
+
+
+def test_a_worker_returns_to_grpc_after_a_function_has_held_the_gil() -> None:
+    rig = probing()
+    download(rig, reads=2, seconds_apart=2)
+    rig.now += 2 * SILENCE_MAX
+    rig.link.overslept(rig.now)
+    rig.step()
     assert not rig.link.stream.avoids_grpc
 
 

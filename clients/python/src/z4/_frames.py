@@ -61,6 +61,11 @@ class Call:
         #: How many bytes we may send beyond the server's initial window, and how many we have read without saying so.
         self._extra_room = self._read_bytes = 0
 
+    @property
+    def has_partial_reply(self) -> bool:
+        """Whether a message has begun to arrive, and is not complete."""
+        return bool(self._received)
+
     def initial_metadata(self) -> Metadata:
         """Returns the headers."""
         return self.headers

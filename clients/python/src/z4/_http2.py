@@ -27,6 +27,7 @@ import grpc
 from z4 import _green as green
 from z4._channels import CONNECT_TIMEOUT, PING_AFTER, PING_TIMEOUT, Requests
 from z4._dialing import Peer, dial
+from z4._download import Download
 from z4._frames import Call, Frames, Metadata
 
 CLOSE_WAIT = 0.1
@@ -162,13 +163,12 @@ class Stream:
 
     #: Whether other threads add requests, and the host must hear from us even while nobody reads.
     is_lasting = False
-    #: When part of an answer has last come without completing it.
-    partial_reply_at = -math.inf
 
     def __init__(self, channel: Channel, path: str, metadata: Metadata, write: Any, read: Any) -> None:
         self._channel, self._path, self._metadata, self._write, self._read = channel, path, metadata, write, read
         self._call = Call()
         self._connection: Optional[_Connection] = None
+        self.download = Download()
         self._is_cancelled = False
         self._bell, self._ringer = socket.socketpair()
         self._ringer.setblocking(False)
@@ -220,8 +220,8 @@ class Stream:
             while not self._call.has_ended and not self._is_cancelled:
                 received_bytes = self._call.received_bytes
                 connection.exchange(math.inf, self._bell)
-                if self._call.received_bytes > received_bytes and not self._call.replies:
-                    self.partial_reply_at = time.monotonic()
+                if self._call.received_bytes > received_bytes:
+                    self.download.note_data(time.monotonic(), bool(self._call.replies), self._call.has_partial_reply)
                 yield True
 
             has_ended = self._call.has_ended

@@ -5,7 +5,8 @@ worker with runs goes to the next host at once, and never pauses for long. An id
 the others go first if there is a crowd.
 
 gRPC shows only whole replies, so a large task on a slow link looks like a host that has fallen silent. If that happens
-twice, the next stream goes through `_http2`, which sees each byte. We prefer gRPC because its pings don't need the GIL.
+twice, the next stream probes the link with `_http2`, which sees each byte. We stay there only while replies are really
+slow, because the pings of `_http2` need the GIL, so a function that holds it can lose its lease.
 
 Like `Session`, a `Link` has no threads and no network.
 """
@@ -32,7 +33,9 @@ QUIET_MAX = 1.5
 SILENCE_MAX = 4.0
 """We leave a host that has been silent for so many seconds."""
 SLOW_LINK_WINDOW = 600.0
-"""Two timeouts of open streams within so many seconds suggest a slow link. So long without a large reply ends that."""
+"""Two timeouts of open streams within so many seconds start a probe. After a slow reply, we avoid gRPC for as long."""
+PROBE_TIME = 3.0
+"""How many seconds a probe waits for a large reply to begin."""
 AWAY_MAX = 0.5
 """The longest back-off while we have runs, in seconds."""
 SPREAD_MIN = 3.0
@@ -71,9 +74,11 @@ class Link:
         #: Whether any host has accepted a stream, and when the first one has said that it is too old.
         self._has_worked = False
         self._too_old_since = math.inf
-        #: When an open stream has last timed out, and whether we blame the link for that.
-        self._timed_out_at = -math.inf
-        self._is_slow = False
+        #: When an open stream has last timed out, and when our process has last stood still for seconds.
+        self._timed_out_at = self._stood_still_at = -math.inf
+        #: Until when new streams avoid gRPC, and whether the current one does.
+        self._slow_until = -math.inf
+        self._avoids_grpc = False
 
     def heard(self, stream: Stream, news: News, now: float) -> None:
         """Handles a reply or the end of a stream, unless we have given that stream up."""
@@ -95,13 +100,14 @@ class Link:
     def overslept(self, now: float) -> None:
         """Notes that our process has stood still. Replies may be waiting unread, so that is no silence of the host."""
         self._heard_at = now
+        if self._sent_at + SILENCE_MAX <= now:
+            self._stood_still_at, self._slow_until = now, -math.inf
 
     def step(self, now: float) -> float:
         """Opens a stream if it needs one, and sends all that waits. Returns when to call it again."""
         if self.stream and self.silent_at() <= now:
             self._ended(self.stream, CheckFirst(f"{self.stream.address} is silent", "DEADLINE_EXCEEDED"), now)
-        if self._may_return_to_grpc(now):
-            self._is_slow = False
+        if self._must_return_to_grpc(now):
             self.close()
             self._session.disconnected()
         if self._session.error:
@@ -110,7 +116,8 @@ class Link:
             return self._paused_until
 
         if not self.stream:
-            self.stream = self._connect(self._is_slow)
+            self._avoids_grpc = now < self._slow_until
+            self.stream = self._connect(self._avoids_grpc)
             self._made_at = now
             self._send(self.stream, self._session.opening(now), now)
         self._send(self.stream, self._session.requests(now), now)
@@ -132,7 +139,7 @@ class Link:
         # The search for a host has timeouts of its own.
         if not self.stream or self.stream.called_at is None:
             return math.inf
-        return max(self.stream.called_at, self._heard_at, self.stream.partial_reply_at) + SILENCE_MAX
+        return max(self.stream.called_at, self._heard_at, self.stream.download.data_at) + SILENCE_MAX
 
     def close(self) -> None:
         """Gives the stream up."""
@@ -140,11 +147,14 @@ class Link:
             self.stream.cancel()
         self.stream, self.is_open = None, False
 
-    def _may_return_to_grpc(self, now: float) -> bool:
-        """Returns whether the link has shown no sign of being slow for a while, and a new stream would risk no run."""
-        if not (self._is_slow and self.stream and self.is_open) or self._session.runs:
+    def _must_return_to_grpc(self, now: float) -> bool:
+        """Returns whether our stream avoids gRPC although nothing suggests a slow link any more."""
+        if not (self.stream and self._avoids_grpc):
             return False
-        return max(self._made_at, self.stream.partial_reply_at) + SLOW_LINK_WINDOW <= now
+        download = self.stream.download
+        if download.slow_reply_began_at > self._stood_still_at:
+            self._slow_until = max(self._slow_until, download.slow_reply_began_at + SLOW_LINK_WINDOW)
+        return self._slow_until <= now and download.partial_since is None
 
     def _send(self, stream: Stream, requests: Iterable[pb.WorkRequest], now: float) -> None:
         for request in requests:
@@ -158,11 +168,6 @@ class Link:
             return
         self._session.disconnected()
 
-        # The answer to one of gRPC's own pings can also be stuck behind a large reply.
-        if was_open and (error.reason == "DEADLINE_EXCEEDED" or "timeout" in error.message):
-            self._is_slow |= now < self._timed_out_at + SLOW_LINK_WINDOW
-            self._timed_out_at = now
-
         if self._is_final(stream.address, error, now):
             self._session.refused(error, now)
             return
@@ -170,6 +175,12 @@ class Link:
         may_return = was_open or error.reason == TOO_OLD
         self._endpoints.failed(stream.address, may_return, is_full=error.reason == "HOST_FULL")
         self._paused_until = now + self._pause(error, was_open, now - self._made_at)
+
+        # The answer to one of gRPC's own pings can also be stuck behind a large reply.
+        if was_open and (error.reason == "DEADLINE_EXCEEDED" or "timeout" in error.message):
+            if now < self._timed_out_at + SLOW_LINK_WINDOW:
+                self._slow_until = max(self._slow_until, self._paused_until + PROBE_TIME)
+            self._timed_out_at = now
 
         if self._warn_at == math.inf:
             self._warn_at = now + WARN_AFTER

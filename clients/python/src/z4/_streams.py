@@ -6,7 +6,6 @@ stop or changing its host.
 
 from __future__ import annotations
 
-import math
 import threading
 import time
 from typing import Any, Callable, Optional, Union
@@ -17,6 +16,7 @@ from z4 import _forking as forking
 from z4._calls import look_around, reach
 from z4._channels import Requests
 from z4._cluster import Cluster
+from z4._download import Download
 from z4.errors import CheckFirst, Error, FixRequest
 from z4.v1 import workers_pb2 as pb
 
@@ -49,9 +49,9 @@ class Stream:
             post(self, _broken(error))
 
     @property
-    def partial_reply_at(self) -> float:
-        """When part of a reply has last come. gRPC shows only whole replies, so with gRPC this never happens."""
-        return getattr(self._call, "partial_reply_at", -math.inf)
+    def download(self) -> Download:
+        """The progress of the replies. With gRPC, it never changes."""
+        return getattr(self._call, "download", None) or Download()
 
     def send(self, request: pb.WorkRequest) -> None:
         """Sends a request."""
