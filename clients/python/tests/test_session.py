@@ -133,6 +133,20 @@ def test_a_busy_worker_returns_to_grpc_if_its_large_replies_are_fast() -> None:
     assert not rig.link.stream.avoids_grpc
 
 
+def test_a_probe_that_has_missed_the_large_task_is_followed_by_a_longer_one() -> None:
+    rig = probing()
+    rig.step(PROBE_TIME)
+    assert not rig.link.stream.avoids_grpc
+    rig.hear()
+    rig.step(SILENCE_MAX)
+    rig.step(1)
+
+    for _ in range(3):
+        rig.hear()
+        rig.step(PROBE_TIME)
+        assert rig.link.stream.avoids_grpc
+
+
 def test_a_worker_returns_to_grpc_after_a_function_has_held_the_gil() -> None:
     rig = probing()
     download(rig, reads=2, seconds_apart=2)

@@ -35,7 +35,9 @@ SILENCE_MAX = 4.0
 SLOW_LINK_WINDOW = 600.0
 """Two timeouts of open streams within so many seconds start a probe. After a slow reply, we avoid gRPC for as long."""
 PROBE_TIME = 3.0
-"""How many seconds a probe waits for a large reply to begin."""
+"""How many seconds the first probe waits for a large reply to begin."""
+PROBE_GROWTH = 4
+"""Each further probe lasts so many times as long, because the large task may go to other workers in between."""
 AWAY_MAX = 0.5
 """The longest back-off while we have runs, in seconds."""
 SPREAD_MIN = 3.0
@@ -79,6 +81,7 @@ class Link:
         #: Until when new streams avoid gRPC, and whether the current one does.
         self._slow_until = -math.inf
         self._avoids_grpc = False
+        self._probe_time = PROBE_TIME
 
     def heard(self, stream: Stream, news: News, now: float) -> None:
         """Handles a reply or the end of a stream, unless we have given that stream up."""
@@ -102,6 +105,7 @@ class Link:
         self._heard_at = now
         if self._sent_at + SILENCE_MAX <= now:
             self._stood_still_at, self._slow_until = now, -math.inf
+            self._probe_time = PROBE_TIME
 
     def step(self, now: float) -> float:
         """Opens a stream if it needs one, and sends all that waits. Returns when to call it again."""
@@ -177,10 +181,9 @@ class Link:
         self._paused_until = now + self._pause(error, was_open, now - self._made_at)
 
         # The answer to one of gRPC's own pings can also be stuck behind a large reply.
-        if was_open and (error.reason == "DEADLINE_EXCEEDED" or "timeout" in error.message):
-            if now < self._timed_out_at + SLOW_LINK_WINDOW:
-                self._slow_until = max(self._slow_until, self._paused_until + PROBE_TIME)
-            self._timed_out_at = now
+        has_timed_out = error.reason == "DEADLINE_EXCEEDED" or "timeout" in error.message
+        if was_open and has_timed_out and not self._avoids_grpc:
+            self._note_grpc_timeout(now)
 
         if self._warn_at == math.inf:
             self._warn_at = now + WARN_AFTER
@@ -188,6 +191,15 @@ class Link:
         if self._warn_at <= now:
             level, self._warn_at = logging.WARNING, now + WARN_EVERY
         log.log(level, "the worker cannot reach any host, and is retrying: %s", self._distrust.clearest(error))
+
+    def _note_grpc_timeout(self, now: float) -> None:
+        """Makes the next stream probe the link, unless this is the first timeout in a long while."""
+        if now < self._timed_out_at + SLOW_LINK_WINDOW:
+            self._slow_until = self._paused_until + self._probe_time
+            self._probe_time = min(PROBE_GROWTH * self._probe_time, SLOW_LINK_WINDOW)
+        else:
+            self._probe_time = PROBE_TIME
+        self._timed_out_at = now
 
     def _is_final(self, address: str, error: Error, now: float) -> bool:
         """Returns whether no other host would do better."""
