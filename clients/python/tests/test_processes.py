@@ -51,6 +51,13 @@ def test_functions_can_run_things_at_once_and_push_from_there(
     assert sorted(task.text for task in client.tasks(f"{queue}/children")) == sorted(ids * 2)
 
 
+def test_copied_greenlets_do_not_end_a_child(client: Client, server: Server, queue: str, tmp_path: Path) -> None:
+    client.push(queue, "slow_child", max_attempts=1)
+    with Workers(tmp_path, queue) as workers:
+        assert workers.start(server.address, "gevent", total=1).wait(WITHIN) == 0
+    assert (left(client, queue), len(left(client, f"{queue}/children"))) == ([], 1)
+
+
 @pytest.mark.parametrize("kind", ["forked", "forked-asyncio", "gevent"])
 def test_a_whole_worker_runs_where_grpc_cannot(
     client: Client, server: Server, queue: str, tmp_path: Path, kind: str

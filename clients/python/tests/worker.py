@@ -98,6 +98,13 @@ def process(task: z4.Task) -> None:
     assert child.exitcode == 0
 
 
+def slow_child(task: z4.Task) -> None:
+    """The child yields for longer than the worker's other greenlets sleep."""
+    child = multiprocessing.get_context("fork").Process(target=lambda: (time.sleep(0.5), push(task)))
+    child.start()
+    child.join()
+
+
 def fork(task: z4.Task, how: str) -> None:
     """The child comes back from this function, which must not make it a second worker."""
     child = os.fork()

@@ -42,6 +42,8 @@ _starting_grpc = threading.RLock()
 #: The IP addresses and ports to which consumers have connected.
 _peers: Set[Tuple[str, int]] = set()
 _kept: List[Any] = []
+#: The greenlet that has forked this process, under gevent or eventlet.
+_forking_greenlet: Any = None
 
 
 def in_child(function: Callable[[], None]) -> Callable[[], None]:
@@ -91,8 +93,18 @@ def keep_for_ever(thing: Any) -> None:
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(thing))
 
 
+def park_if_bystander() -> None:
+    """In a child, blocks forever unless the caller is the greenlet that has forked it.
+
+    Under gevent or eventlet, a child has copies of all greenlets. They must not end it before it has done its work.
+    """
+    if _forking_greenlet is not None and green.current() is not _forking_greenlet:
+        threading.Event().wait()
+
+
 def end_child(error: Optional[BaseException]) -> NoReturn:
     """Ends a child that a function has forked, and that has come back to us. The task belongs to the parent."""
+    park_if_bystander()
     code = 0
     try:
         if isinstance(error, SystemExit) and isinstance(error.code, (int, type(None))):
@@ -108,8 +120,9 @@ def end_child(error: Optional[BaseException]) -> NoReturn:
 
 @in_child
 def _forked() -> None:
-    global depth, _is_grpc_unusable, _starting_grpc  # noqa: PLW0603
+    global depth, _is_grpc_unusable, _starting_grpc, _forking_greenlet  # noqa: PLW0603
     depth += 1
+    _forking_greenlet = green.current()
     _starting_grpc = threading.RLock()
     _is_grpc_unusable = _has_used_grpc
     if _peers:

@@ -13,6 +13,11 @@ def is_active() -> bool:
     return bool((gevent and gevent.is_module_patched("socket")) or (eventlet and eventlet.is_monkey_patched("socket")))
 
 
+def current() -> Any:
+    """Returns the running greenlet, or None if threads are real."""
+    return sys.modules["greenlet"].getcurrent() if is_active() else None
+
+
 def is_main_greenlet() -> bool:
     """Returns whether this is the code that the program began with. eventlet hides that from `threading`."""
     if "eventlet.patcher" not in sys.modules or sys.modules["greenlet"].getcurrent().parent is not None:

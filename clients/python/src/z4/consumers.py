@@ -8,6 +8,7 @@ import threading
 from concurrent.futures import Future
 from typing import Any, Callable, List, Sequence, Set, Tuple, TypeVar
 
+from z4 import _forking as forking
 from z4 import _signals as signals
 from z4._cluster import AsyncCluster, Cluster
 from z4._consumer import Counts
@@ -51,9 +52,12 @@ class Running:
 
         If one of them can never work, all are stopped and its error is raised.
         """
+        depth = forking.depth
         for driver in self._drivers:
             while not driver.join(SIGNAL_CHECK):
                 pass
+        if forking.depth != depth:
+            forking.park_if_bystander()
         return _result(self._drivers)
 
     def __enter__(self) -> Running:
