@@ -99,7 +99,7 @@ def process(task: z4.Task) -> None:
 
 
 def slow_child(task: z4.Task) -> None:
-    """The child yields for longer than the worker's other greenlets sleep."""
+    """The sleep is the child's work. It outlasts the main greenlet's poll, so that greenlet runs in the child too."""
     child = multiprocessing.get_context("fork").Process(target=lambda: (time.sleep(0.5), push(task)))
     child.start()
     child.join()

@@ -24,7 +24,7 @@ import type { Handler, Middleware } from "./worker/task.ts";
 import { Workers } from "./worker/workers.ts";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
-// A wrapper such as npm forwards a signal that we may have received already. We ignore repeats for this long.
+// Wrappers such as npm forward signals, so one signal can reach us twice. We ignore repeats for this long.
 const SIGNAL_ECHO_MS = 500;
 // How long a program can clean up after `run` while a handler runs on without its task.
 const EXIT_AFTER_MS = 1000;

@@ -146,7 +146,7 @@ pub use tasks::{
 pub use usage::CountedConnection;
 pub use users::UserApi;
 pub use webhooks::WebhookBackend;
-pub use workers::{Adoptions, ConsumeOptions, HandlerSpec, QueueSources, WorkerSession};
+pub use workers::{ConsumeOptions, HandlerSpec, QueueSources, ResumedWork, WorkerSession};
 pub use z4_access::{NameSet, Resource, TargetKind, Verb};
 pub use z4_host::{
     ClaimPurpose, JobMonitor, JobSpec, PoolClaim, PoolKind, PoolPermit, ResourcePool, RetryBackoff,

@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     pub(crate) consumers: ConsumerTable,
     pub(crate) searches: crate::workers::search_table::QueueSearches,
     pub(crate) orphans: crate::workers::orphans::OrphanedSessions,
-    pub(crate) lockouts: crate::workers::lockouts::Lockouts,
+    pub(crate) lockouts: crate::workers::lockouts::LockedOutWorkers,
     pub(crate) keys: ObservedKvState,
     /// The locks of `CallContext::change_within_share`. Users are spread over them.
     pub(crate) share_checks: [Arc<tokio::sync::Mutex<()>>; 32],

@@ -38,7 +38,7 @@ use z4_worker::dispatch::{
 
 use crate::consumers::ConsumerEvent;
 use crate::session::Session;
-pub use memory::Adoptions;
+pub use memory::ResumedWork;
 use memory::{HANDLER_BYTES, NAME_BYTES, SUBSCRIPTION_BYTES, WorkerMemory};
 use orphans::StreamId;
 use outcome::Outcome;
@@ -175,10 +175,10 @@ impl WorkerSession {
 
     /// Notes that a worker's stream was refused. If there is repeatedly no memory for its runs, other workers' waiting
     /// acks make room for it.
-    pub fn note_refusal(session: &Session, id: &str, adoptions: &Adoptions, failure: &Failure) {
-        let bytes = adoptions.bytes(adoptions.handlers.len());
+    pub fn note_refusal(session: &Session, id: &str, resumed: &ResumedWork, failure: &Failure) {
+        let bytes = resumed.bytes(resumed.handlers.len());
         let could_fit = memory::could_admit(session.service().pool(PoolKind::StreamMemory), bytes);
-        if failure.kind == ErrorKind::Overloaded && adoptions.runs > 0 && could_fit {
+        if failure.kind == ErrorKind::Overloaded && resumed.runs > 0 && could_fit {
             session.service().0.lockouts.refused(session.claim().user, id, bytes);
         }
     }
@@ -252,9 +252,9 @@ impl WorkerSession {
     ///
     /// # Errors
     /// `Overloaded` if the user's share of `stream_bytes` has no room for them.
-    pub fn reserve_adoptions(&mut self, adoptions: &Adoptions) -> Result<(), Failure> {
-        let removed_handlers = adoptions.handlers.iter().filter(|id| !self.handlers.contains_key(id));
-        self.memory.reserve(adoptions.bytes(removed_handlers.count()))?;
+    pub fn reserve_resumed_work(&mut self, resumed: &ResumedWork) -> Result<(), Failure> {
+        let removed_handlers = resumed.handlers.iter().filter(|id| !self.handlers.contains_key(id));
+        self.memory.reserve(resumed.bytes(removed_handlers.count()))?;
 
         // Adopting takes a while. If the worker still counted as locked out, acks would make room for it twice.
         self.session.service().0.lockouts.admitted(self.stream.user, &self.stream.worker);

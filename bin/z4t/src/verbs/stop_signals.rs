@@ -21,8 +21,7 @@ use crate::failure::Failure;
 
 /// A host that went away is tried again for this long, or for `--timeout` if that is longer. A restart takes less time.
 const RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(60);
-/// A wrapper such as `timeout` forwards a signal that we may have received already. A repeat within this time is such
-/// an echo, and not a second request to stop.
+/// Wrappers such as `timeout` forward signals, so one signal can reach us twice. We ignore repeats within this time.
 const SIGNAL_ECHO_MAX: Duration = Duration::from_millis(500);
 /// While there is nothing to print, we check this often whether somebody still reads our output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

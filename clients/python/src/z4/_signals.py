@@ -24,7 +24,7 @@ SIGNALS = (signal.SIGTERM, signal.SIGINT)
 NOTICE_MAX = 1.0
 """How many seconds a busy worker may need to notice a signal and begin to stop."""
 ECHO_MAX = 0.5
-"""A wrapper such as `timeout` forwards a signal that we may have received already. We ignore repeats for this long."""
+"""Wrappers such as `timeout` forward signals, so one signal can reach us twice. We ignore repeats for this long."""
 CAUSES_MAX = 32
 """How many causes of an exception we look at. They can form a cycle."""
 _EXIT_CODES = {code for number in SIGNALS for code in (-number, 128 + number)}

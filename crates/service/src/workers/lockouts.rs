@@ -1,7 +1,7 @@
 //! The workers that this host keeps refusing because it has no memory for their runs (ADR-0092).
 //!
-//! Such a worker loses its leases unless it gets in soon, whereas a connected worker can send a waiting ack again. So
-//! the waiting acks of the same user make room for it.
+//! A refused worker will lose its leases unless it reconnects soon. A waiting ack is cheaper to give up, because its
+//! worker can resend it. We therefore shed the same user's waiting acks to make room.
 //!
 //! # Invariants
 //! - There is at most one entry for each user: the largest worker that was refused recently.
@@ -12,22 +12,22 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A worker that hasn't tried again for this long has found another host, or has stopped.
+/// If a worker doesn't retry within this time, we assume that it has stopped or moved to another host.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
 /// The refused workers, by user.
 #[derive(Default)]
-pub(crate) struct Lockouts(Mutex<BTreeMap<u64, RefusedWorker>>);
+pub(crate) struct LockedOutWorkers(Mutex<BTreeMap<u64, RefusedWorker>>);
 
 struct RefusedWorker {
     id: String,
     bytes: usize,
     refused_at: Instant,
-    /// After the first refusal, a worker tries the other hosts. If it comes back, none of them has accepted it.
+    /// Whether we have refused it twice. Workers try the other hosts in between, so it has nowhere else to go.
     has_come_back: bool,
 }
 
-impl Lockouts {
+impl LockedOutWorkers {
     /// Notes that a worker was refused, and that its runs need this many bytes.
     pub(super) fn refused(&self, user: u64, id: &str, bytes: usize) {
         let mut workers = self.0.lock();
@@ -68,7 +68,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_largest_worker_that_keeps_coming_back_is_locked_out() {
-        let lockouts = Lockouts::default();
+        let lockouts = LockedOutWorkers::default();
         lockouts.refused(1, "large", 100);
         lockouts.refused(1, "small", 10);
         assert_eq!(lockouts.bytes_needed(1), None, "another host may accept it");

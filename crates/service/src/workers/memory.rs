@@ -39,19 +39,19 @@ const TASK_LIMITS: [(usize, usize); 3] = [(50, usize::MAX), (75, 256), (100, 16)
 /// Waiting acks stay clear of the last of those limits, so that they leave healthy workers their concurrency.
 const WAITING_ACKS_PERCENT: usize = 70;
 
-/// What a worker brings from its earlier streams.
+/// The work that a reconnecting worker still has in progress.
 #[derive(Debug, Clone, Default)]
-pub struct Adoptions {
+pub struct ResumedWork {
     /// How many runs it has.
     pub runs: usize,
     /// How many queues they come from. A queue counts once for each handler.
     pub queues: usize,
-    /// The worker's handlers, including those that it has removed while their runs go on.
+    /// The worker's handlers, including removed ones that still have running tasks.
     pub handlers: BTreeSet<HandlerId>,
 }
 
-impl Adoptions {
-    /// Returns the memory that they take, if this many of the handlers have to be paid for.
+impl ResumedWork {
+    /// Returns the memory needed for the runs, their queues, and the given number of handlers.
     pub(super) fn bytes(&self, handlers: usize) -> usize {
         self.runs * ADOPTED_RUN_BYTES + self.queues * SUBSCRIPTION_BYTES + handlers * HANDLER_BYTES
     }
@@ -97,7 +97,7 @@ impl WorkerMemory {
         self.pool.has_room_within(self.permit.claim(), bytes, WAITING_ACKS_PERCENT)
     }
 
-    /// Returns whether another stream of this user could reserve this many bytes, with a margin.
+    /// Returns whether the user's share has room to admit another worker of this size, plus a safety margin.
     pub(super) fn would_admit(&self, bytes: usize) -> bool {
         self.pool.has_room_within(self.permit.claim(), bytes, RESERVABLE_PERCENT - ADMISSION_MARGIN_PERCENT)
     }
@@ -137,8 +137,8 @@ impl WorkerMemory {
     }
 }
 
-/// Returns whether a stream of this size would fit if nothing else were in the pool. No share is the whole pool, so we
-/// leave a generous margin.
+/// Returns whether a worker of this size would fit into an empty pool. We subtract ten percentage points, because a
+/// user's share is always smaller than the pool.
 pub(super) fn could_admit(pool: &ResourcePool, bytes: usize) -> bool {
     bytes <= pool.size() / 100 * (RESERVABLE_PERCENT - 10)
 }

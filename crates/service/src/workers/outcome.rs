@@ -58,7 +58,7 @@ impl Outcome {
         self.memory = OutcomeMemory::Kept { _permit: Arc::new(permit) };
     }
 
-    /// Drops the ack to free its memory, and replaces it with a release. That is stored only after a goodbye.
+    /// Frees the ack's memory by replacing it with a release, which we store only if the worker says goodbye.
     pub(super) fn shed(&mut self) {
         let verdict = LeaseVerdict::Release { delay: DurationMs(0) };
         *self = Self { verdict, report: AttemptReport::default(), memory: OutcomeMemory::Shed };

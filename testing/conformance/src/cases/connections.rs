@@ -61,7 +61,7 @@ pub(super) async fn large_outcomes_are_repeated_over_a_narrow_link(test: &TestCa
 
 /// A host is not silent while its reply is arriving.
 pub(super) async fn a_large_task_arrives_over_a_narrow_link(test: &TestCase<'_>) -> Result<()> {
-    /// Its download outlasts the worker's timeout for a silent host.
+    /// Takes longer to download than the four seconds after which a worker gives up on a silent host.
     const PAYLOAD_BYTES: usize = 700_000;
 
     let proxy = test.proxy().await?;

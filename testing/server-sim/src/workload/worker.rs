@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
-use z4_service::{Adoptions, ConsumeOptions, Delivery, HandlerSpec, QueueSources, Session, WorkerSession};
+use z4_service::{ConsumeOptions, Delivery, HandlerSpec, QueueSources, ResumedWork, Session, WorkerSession};
 use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::command::{AttemptReport, LeaseVerdict};
 use z4_types::{DurationMs, Failure};
@@ -154,7 +154,7 @@ impl Worker {
             stream.set_handler(HandlerId(number), Ok(handler.clone()))?;
         }
         let runs = self.runs.len();
-        stream.reserve_adoptions(&Adoptions { runs, queues: runs, ..Adoptions::default() })?;
+        stream.reserve_resumed_work(&ResumedWork { runs, queues: runs, ..ResumedWork::default() })?;
         for (id, run) in &mut self.runs {
             stream.adopt(*id, &run.ticket, run.stop_reason);
             run.is_reported = false;

@@ -34,7 +34,7 @@ use z4_proto::v1;
 use z4_proto::v1::work_request::finished::Outcome;
 use z4_proto::v1::workers_server::Workers;
 use z4_service::{
-    Adoptions, CALL_DEFAULT, ClaimPurpose, Delivery, PoolKind, PoolPermit, Session, WorkerSession,
+    CALL_DEFAULT, ClaimPurpose, Delivery, PoolKind, PoolPermit, ResumedWork, Session, WorkerSession,
 };
 use z4_task_shard::{ConsumerOrigin, DisconnectReason};
 use z4_tasks::command::LeaseVerdict;
@@ -157,10 +157,10 @@ impl Stream {
             first.open.take().ok_or_else(|| protocol("the first message of the stream must have `open`"))?;
         let (id, handlers) = (open.id.clone(), std::mem::take(&mut first.handlers));
         let origin = convert::origin(&open, link.as_ref())?;
-        let adoptions = convert::adoptions(&open, &handlers, session.service().handle().wall())?;
+        let resumed = convert::resumed_work(&open, &handlers, session.service().handle().wall())?;
 
-        Self::admit(session.clone(), link, crowds, open, origin, handlers, &adoptions)
-            .inspect_err(|failure| WorkerSession::note_refusal(&session, &id, &adoptions, failure))
+        Self::admit(session.clone(), link, crowds, open, origin, handlers, &resumed)
+            .inspect_err(|failure| WorkerSession::note_refusal(&session, &id, &resumed, failure))
     }
 
     /// Sets up the worker's handlers, and adopts its runs.
@@ -171,7 +171,7 @@ impl Stream {
         open: v1::work_request::Open,
         origin: ConsumerOrigin,
         handlers: Vec<v1::work_request::Handler>,
-        adoptions: &Adoptions,
+        resumed: &ResumedWork,
     ) -> Result<Self, Failure> {
         let worker = WorkerSession::open(session.clone(), open.id, open.epoch, origin)?;
         let mut stream = Self {
@@ -187,7 +187,7 @@ impl Stream {
         stream.set_handlers(handlers)?;
 
         let now = stream.session.service().handle().wall();
-        stream.worker.reserve_adoptions(adoptions)?;
+        stream.worker.reserve_resumed_work(resumed)?;
         for run in open.runs {
             let ticket = convert::ticket(&run.ticket, now)?;
             stream.worker.adopt(RunId(run.run), &ticket, convert::told(run.stopped()));

@@ -8,7 +8,7 @@ use z4_port::{ClientConnection, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::work_request::finished::Outcome;
 use z4_proto::v1::{self, work_reply, work_request};
-use z4_service::{Adoptions, ConsumeOptions, Delivery, HandlerSpec, QueueSources};
+use z4_service::{ConsumeOptions, Delivery, HandlerSpec, QueueSources, ResumedWork};
 use z4_task_shard::ConsumerOrigin;
 use z4_tasks::command::{AttemptReport, LeaseVerdict};
 use z4_types::limits::CONSUMER_CREDIT_TASKS_MAX;
@@ -151,11 +151,11 @@ fn sources(given: &[work_request::Source]) -> Result<QueueSources, Failure> {
 }
 
 /// Counts what a worker brings, so that its memory can be reserved before anything is adopted.
-pub(super) fn adoptions(
+pub(super) fn resumed_work(
     open: &work_request::Open,
     declared: &[work_request::Handler],
     now: Millis,
-) -> Result<Adoptions, Failure> {
+) -> Result<ResumedWork, Failure> {
     let mut subscriptions = BTreeSet::new();
     for run in &open.runs {
         let RunResumeInfo { handler, queue, .. } = ticket(&run.ticket, now)?;
@@ -169,7 +169,7 @@ pub(super) fn adoptions(
 
     let declared = declared.iter().take(WORKER_QUEUES_MAX).map(|handler| HandlerId(handler.number));
     let handlers = declared.chain(subscriptions.iter().map(|(handler, _)| *handler)).collect();
-    Ok(Adoptions { runs: open.runs.len(), queues: subscriptions.len(), handlers })
+    Ok(ResumedWork { runs: open.runs.len(), queues: subscriptions.len(), handlers })
 }
 
 /// Reads a ticket. Its time limit is what is left at the wall time `now`.
