@@ -134,15 +134,26 @@ async fn every_task_is_settled_and_counted_as_its_handler_returned() {
             _ => Ok(()),
         }
     };
-    let consumer = client(&fake).consumer("q").run(handler).expect("consumer");
-    let (mut host, _) = Host::accept(&mut fake).await;
-    host.begin(1..=5).await;
 
+    // With `RUST_BACKTRACE=1`, a failure blocks its thread while it resolves symbols. A host on that thread would fall
+    // silent, and runs that waited behind the failure would be given back.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.expect("a runtime");
+    let inside = runtime.enter();
+    let consumer = client(&fake).consumer("q").run(handler).expect("consumer");
+    drop(inside);
+    let (mut host, _) = Host::accept(&mut fake).await;
+
+    host.begin([1]).await;
     let Pb::Nack(nack) = host.confirm(1).await else { panic!("a nack expected") };
     assert_eq!((nack.reason.len(), nack.delay.map(|delay| delay.seconds)), (1_024, Some(7)));
+
+    host.begin([2]).await;
     let Pb::Nack(nack) = host.confirm(2).await else { panic!("a nack expected") };
     assert_eq!(nack.reason, "the handler panicked: a handler may panic");
     assert!(nack.stack_trace.contains("tests.rs"), "{}", nack.stack_trace);
+
+    host.begin(3..=5).await;
     for run in 3..=5 {
         assert_matches!(host.outcome(run).await, Pb::Ack(_));
     }
@@ -152,6 +163,7 @@ async fn every_task_is_settled_and_counted_as_its_handler_returned() {
     host.session.reply(reply).await;
     let expected = ConsumerCounts { delivered: 5, acked: 1, failed: 3, lost: 1, ..Default::default() };
     assert_eq!(host.drain(consumer).await, expected);
+    runtime.shutdown_background();
 }
 
 #[tokio::test]
