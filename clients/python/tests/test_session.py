@@ -8,10 +8,11 @@ from z4 import CheckFirst, Counts, FixRequest
 from z4._consumer import Consumer
 from z4._download import Download
 from z4._endpoints import Endpoints
-from z4._link import PROBE_TIME, SILENCE_MAX, SLOW_LINK_WINDOW, Link
+from z4._link import SILENCE_MAX, Link
 from z4._rules import rules
 from z4._session import Session
 from z4._slots import HUNG_MAX, Run, Slots
+from z4._slow_link import PROBE_TIME, SLOW_LINK_WINDOW
 from z4._streams import TOO_OLD
 from z4._verdicts import ack
 from z4.v1 import workers_pb2 as pb

@@ -4,10 +4,6 @@ Nobody extends our leases while we have no stream, and a queue's `takeover_delay
 worker with runs goes to the next host at once, and never pauses for long. An idle worker can take its time, and lets
 the others go first if there is a crowd.
 
-gRPC shows only whole replies, so a large task on a slow link looks like a host that has fallen silent. If that happens
-twice, the next stream probes the link with `_http2`, which sees each byte. We stay there only while replies are really
-slow, because the pings of `_http2` need the GIL, so a function that holds it can lose its lease.
-
 Like `Session`, a `Link` has no threads and no network.
 """
 
@@ -22,6 +18,7 @@ from z4._calls import Backoff, Distrust
 from z4._channels import CONNECT_TIMEOUT
 from z4._endpoints import Endpoints
 from z4._session import Session
+from z4._slow_link import SlowLinkDetector
 from z4._streams import TOO_OLD, News, Stream
 from z4.errors import CheckFirst, Error, FixRequest, Untrusted
 from z4.v1 import workers_pb2 as pb
@@ -32,12 +29,6 @@ QUIET_MAX = 1.5
 """After so many seconds without a request we send an empty one, because a proxy does not pass our pings on."""
 SILENCE_MAX = 4.0
 """We leave a host that has been silent for so many seconds."""
-SLOW_LINK_WINDOW = 600.0
-"""Two timeouts of open streams within so many seconds start a probe. After a slow reply, we avoid gRPC for as long."""
-PROBE_TIME = 3.0
-"""How many seconds the first probe waits for a large reply to begin."""
-PROBE_GROWTH = 4
-"""Each further probe lasts so many times as long, because the large task may go to other workers in between."""
 AWAY_MAX = 0.5
 """The longest back-off while we have runs, in seconds."""
 SPREAD_MIN = 3.0
@@ -76,12 +67,9 @@ class Link:
         #: Whether any host has accepted a stream, and when the first one has said that it is too old.
         self._has_worked = False
         self._too_old_since = math.inf
-        #: When an open stream has last timed out, and when our process has last stood still for seconds.
-        self._timed_out_at = self._stood_still_at = -math.inf
-        #: Until when new streams avoid gRPC, and whether the current one does.
-        self._slow_until = -math.inf
+        self._slow_link = SlowLinkDetector()
+        #: Whether the current stream uses `_http2`.
         self._avoids_grpc = False
-        self._probe_time = PROBE_TIME
 
     def heard(self, stream: Stream, news: News, now: float) -> None:
         """Handles a reply or the end of a stream, unless we have given that stream up."""
@@ -104,8 +92,7 @@ class Link:
         """Notes that our process has stood still. Replies may be waiting unread, so that is no silence of the host."""
         self._heard_at = now
         if self._sent_at + SILENCE_MAX <= now:
-            self._stood_still_at, self._slow_until = now, -math.inf
-            self._probe_time = PROBE_TIME
+            self._slow_link.note_stall(now)
 
     def step(self, now: float) -> float:
         """Opens a stream if it needs one, and sends all that waits. Returns when to call it again."""
@@ -120,7 +107,7 @@ class Link:
             return self._paused_until
 
         if not self.stream:
-            self._avoids_grpc = now < self._slow_until
+            self._avoids_grpc = self._slow_link.is_suspected(now)
             self.stream = self._connect(self._avoids_grpc)
             self._made_at = now
             self._send(self.stream, self._session.opening(now), now)
@@ -156,9 +143,8 @@ class Link:
         if not (self.stream and self._avoids_grpc):
             return False
         download = self.stream.download
-        if download.slow_reply_began_at > self._stood_still_at:
-            self._slow_until = max(self._slow_until, download.slow_reply_began_at + SLOW_LINK_WINDOW)
-        return self._slow_until <= now and download.partial_since is None
+        self._slow_link.note_slow_reply(download.slow_reply_began_at)
+        return not self._slow_link.is_suspected(now) and download.partial_since is None
 
     def _send(self, stream: Stream, requests: Iterable[pb.WorkRequest], now: float) -> None:
         for request in requests:
@@ -183,7 +169,7 @@ class Link:
         # The answer to one of gRPC's own pings can also be stuck behind a large reply.
         has_timed_out = error.reason == "DEADLINE_EXCEEDED" or "timeout" in error.message
         if was_open and has_timed_out and not self._avoids_grpc:
-            self._note_grpc_timeout(now)
+            self._slow_link.note_grpc_timeout(now, next_stream_at=self._paused_until)
 
         if self._warn_at == math.inf:
             self._warn_at = now + WARN_AFTER
@@ -192,17 +178,8 @@ class Link:
             level, self._warn_at = logging.WARNING, now + WARN_EVERY
         log.log(level, "the worker cannot reach any host, and is retrying: %s", self._distrust.clearest(error))
 
-    def _note_grpc_timeout(self, now: float) -> None:
-        """Makes the next stream probe the link, unless this is the first timeout in a long while."""
-        if now < self._timed_out_at + SLOW_LINK_WINDOW:
-            self._slow_until = self._paused_until + self._probe_time
-            self._probe_time = min(PROBE_GROWTH * self._probe_time, SLOW_LINK_WINDOW)
-        else:
-            self._probe_time = PROBE_TIME
-        self._timed_out_at = now
-
     def _is_final(self, address: str, error: Error, now: float) -> bool:
-        """Returns whether no other host would do better."""
+        """Returns whether no other attempt would do better."""
         if error.reason == TOO_OLD:
             self._too_old_since = min(self._too_old_since, now)
             if not self._has_worked and self._too_old_since + NEW_HOST_TIMEOUT <= now:
