@@ -79,6 +79,10 @@ func (w *worker) stayConnected() {
 
 // fatal returns an error if no other attempt can do better.
 func (w *worker) fatal(err *Error, tooOld map[string]bool) *Error {
+	// The token file may still be renewed, and a draining worker ends soon in any case.
+	if errors.Is(err, ErrUnauthenticated) && w.isDraining() {
+		return nil
+	}
 	if err.code != codeUnimplemented {
 		if errors.Is(err, ErrFixRequest) {
 			return err

@@ -136,6 +136,19 @@ func (w *worker) remove(c *consumer) error {
 	return err
 }
 
+// isDraining reports whether all consumers are stopping.
+func (w *worker) isDraining() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	for _, c := range w.consumers {
+		if !c.Draining {
+			return false
+		}
+	}
+	return true
+}
+
 // fail stops all consumers, because no host will ever take the stream.
 func (w *worker) fail(err error) {
 	w.mu.Lock()

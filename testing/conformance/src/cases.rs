@@ -88,6 +88,7 @@ pub(crate) fn all(is_long: bool) -> Vec<CaseDefinition> {
         case!(Secured, security::a_ca_file_is_checked_with_the_address),
         case!(Secured, security::a_removed_user_ends_its_worker),
         case!(Secured, security::a_worker_survives_the_rotation_of_its_token),
+        case!(Secured, security::a_stopping_worker_waits_for_its_new_token),
         case!(Secured, security::an_overloaded_producer_backs_off),
         case!(One, handlers::long_tasks_are_shared_among_idle_workers),
         case!(One, handlers::failures_are_recorded),

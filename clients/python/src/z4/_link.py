@@ -20,7 +20,7 @@ from z4._endpoints import Endpoints
 from z4._session import Session
 from z4._slow_link import SlowLinkDetector
 from z4._streams import TOO_OLD, News, Stream
-from z4.errors import CheckFirst, Error, FixRequest, Untrusted
+from z4.errors import CheckFirst, Error, FixRequest, Unauthenticated, Untrusted
 from z4.v1 import workers_pb2 as pb
 
 log = logging.getLogger("z4")
@@ -180,6 +180,11 @@ class Link:
 
     def _is_final(self, address: str, error: Error, now: float) -> bool:
         """Returns whether no other attempt would do better."""
+        # The token file may still be renewed, and a draining worker ends soon in any case.
+        is_draining = all(consumer.is_draining for consumer in self._session.consumers.values())
+        if isinstance(error, Unauthenticated) and is_draining:
+            return False
+
         if error.reason == TOO_OLD:
             self._too_old_since = min(self._too_old_since, now)
             if not self._has_worked and self._too_old_since + NEW_HOST_TIMEOUT <= now:

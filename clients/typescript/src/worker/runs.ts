@@ -70,6 +70,11 @@ export class Runs {
     return !this.#byNumber.size;
   }
 
+  /** Whether all handlers are stopping. */
+  get isDraining(): boolean {
+    return this.#draining.size > 0 && this.#draining.size === this.#handlers.size;
+  }
+
   get hasNews(): boolean {
     return this.#changed.size + this.#unsent.size > 0;
   }

@@ -7,7 +7,7 @@ import { randomUUID } from "node:crypto";
 import type { ClientHttp2Stream } from "node:http2";
 import { setImmediate } from "node:timers";
 import { fromBase64 } from "../codec.ts";
-import { FixRequest, Unsupported, type Z4Error } from "../errors.ts";
+import { FixRequest, Unauthenticated, Unsupported, type Z4Error } from "../errors.ts";
 import { addDetail, blamesHost, type Failure, fromFailure, ours, unreachable } from "../failures.ts";
 import { CLUSTER, type Hosts } from "../net/hosts.ts";
 import type { Http2Link } from "../net/http2.ts";
@@ -52,7 +52,7 @@ export class Stream {
 
   /** Opens one stream after the other, until `leave`. Rejects if no other attempt can do better. */
   async stayConnected(): Promise<void> {
-    const { hosts, warn } = this.#context;
+    const { hosts, runs, warn } = this.#context;
     const leaving = this.#leaving.signal;
     const isTooOld = new Map<string, boolean>();
     let warnedAt = -Infinity;
@@ -69,7 +69,9 @@ export class Stream {
       }, ours);
 
       if (leaving.aborted) return;
-      if (error instanceof FixRequest && !(error instanceof Unsupported)) throw error;
+      // The token file may still be renewed, and a draining worker ends soon in any case.
+      const awaitsToken = error instanceof Unauthenticated && runs.isDraining;
+      if (error instanceof FixRequest && !(error instanceof Unsupported) && !awaitsToken) throw error;
       if (hosts.addresses.every((address) => isTooOld.get(address))) {
         const message = "the hosts are too old for this worker; upgrade them to a version after 0.1.0";
         throw new Unsupported(message, "UNSUPPORTED");

@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use z4_client::{ClusterSecret, NewTask, NewUser, Quota, UserRole};
+use z4_client::{ClusterSecret, NewTask, NewUser, Quota, TaskState, UserRole};
+use z4_testkit::Signal;
 
 use crate::cluster::{Cluster, Setup};
 use crate::program::TIMEOUT_VARIABLE;
 use crate::proxy::Proxy;
-use crate::remote_program::{RemoteProgram, empty, push_order, text_of};
+use crate::remote_program::{RemoteProgram, WAIT, empty, push_order, text_of};
 use crate::test_case::{TestCase, doing};
 
 pub(super) async fn another_cluster_at_the_same_address_gets_no_call(test: &TestCase<'_>) -> Result<()> {
@@ -86,25 +87,56 @@ pub(super) async fn a_removed_user_ends_its_worker(test: &TestCase<'_>) -> Resul
 }
 
 pub(super) async fn a_worker_survives_the_rotation_of_its_token(test: &TestCase<'_>) -> Result<()> {
-    std::fs::write(test.file("token"), create_user(test, None).await?)?;
-    let users = test.admin.list_users().await?;
-    let old = &users.iter().find(|user| user.name == test.queue).context("the user is missing")?.tokens[0];
+    let (mut worker, old_token_id) = worker_with_token_file(test, &test.cluster.addresses[0]).await?;
     let new = test.admin.create_token(&test.queue).await?;
-
-    std::fs::write(test.file("pem"), own_secret(test)?.ca_pem())?;
-    let mut command = test.command(&test.cluster.addresses[0]);
-    command.env("Z4_CA_FILE", test.file("pem")).env("Z4_TOKEN_FILE", test.file("token"));
-    let mut worker = test.start(command).await?;
-    worker.work(test.handler(4)).await?;
     let id = test.add(doing("gate")).await?;
     worker.begins(id).await?;
 
     // The client has only just read the file.
     std::fs::write(test.file("token"), new.token)?;
-    test.admin.revoke_token(&test.queue, &old.id).await?;
+    test.admin.revoke_token(&test.queue, &old_token_id).await?;
     test.serves(&worker).await?;
     worker.open_gate().await?;
     test.done_once(&worker, &[id]).await
+}
+
+pub(super) async fn a_stopping_worker_waits_for_its_new_token(test: &TestCase<'_>) -> Result<()> {
+    /// One attempt to open a stream takes fewer writes, even with a TLS handshake.
+    const ATTEMPT_WRITES_MAX: usize = 15;
+
+    let proxy = test.proxy().await?;
+    let (mut worker, old_token_id) = worker_with_token_file(test, &proxy.address).await?;
+    let new = test.admin.create_token(&test.queue).await?;
+    let finishing = test.add(doing("gate")).await?;
+    let yielding = test.add(doing("until_stop")).await?;
+    worker.begins_all(&[finishing, yielding]).await?;
+    worker.process.signal(Signal::TERM)?;
+    test.task(yielding, "is given back", |task| task.state == TaskState::Due).await?;
+
+    let writes_before = proxy.requests();
+    test.admin.revoke_token(&test.queue, &old_token_id).await?;
+    let has_retried = async || proxy.requests() > writes_before + ATTEMPT_WRITES_MAX;
+    WAIT.until("the worker tries again after a refusal", has_retried).await?;
+
+    std::fs::write(test.file("token"), new.token)?;
+    worker.open_gate().await?;
+    let error = worker.ends().await?;
+    ensure!(error.is_null(), "the worker has failed: {error}");
+    test.done_once(&worker, &[finishing]).await
+}
+
+/// Starts a worker that reads a new user's token from the file `token`. Returns it with the ID of that token.
+async fn worker_with_token_file(test: &TestCase<'_>, address: &str) -> Result<(RemoteProgram, String)> {
+    std::fs::write(test.file("token"), create_user(test, None).await?)?;
+    let users = test.admin.list_users().await?;
+    let user = users.iter().find(|user| user.name == test.queue).context("the user is missing")?;
+
+    std::fs::write(test.file("pem"), own_secret(test)?.ca_pem())?;
+    let mut command = test.command(address);
+    command.env("Z4_CA_FILE", test.file("pem")).env("Z4_TOKEN_FILE", test.file("token"));
+    let mut worker = test.start(command).await?;
+    worker.work(test.handler(4)).await?;
+    Ok((worker, user.tokens[0].id.clone()))
 }
 
 pub(super) async fn an_overloaded_producer_backs_off(test: &TestCase<'_>) -> Result<()> {
