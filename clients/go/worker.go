@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// requestBytes is the size at which a message is full. Each has to pass even a slow link within ten seconds.
+	// requestBytes is the size at which a message is full. It is small, because the host needs all of it before it acts.
 	requestBytes = 64 << 10
 	// greetingBytesMax lets the first message pass a slow link within seconds. The host is silent until it has that.
 	greetingBytesMax = 32 << 10

@@ -32,7 +32,7 @@ pub(crate) enum Network {
     Delays(Duration),
     /// Each direction carries a megabit a second.
     Narrow,
-    /// Each direction carries half a megabit a second, so a megabyte takes longer than a host waits for one message.
+    /// Each direction carries half a megabit a second, so a megabyte takes 16 seconds.
     Crawling,
 }
 

@@ -41,8 +41,8 @@ UPLOAD_TIMEOUT = 15.0
 REPORT_EVERY = 0.05
 """Progress is sent at most once in so many seconds."""
 REQUEST_BYTES_MAX = 64 << 10
-"""How many bytes of outcomes and progress are sent together. The last one may exceed this. It is small, because each
-request has to pass even a slow link within ten seconds."""
+"""How many bytes of outcomes and progress are sent together. The last one may exceed this. It is small, because the
+host sees none of a request until all of it has arrived."""
 FIRST_REQUEST_BYTES_MAX = 32 << 10
 """The host is silent until it has the first request, which must therefore pass a slow link within seconds."""
 

@@ -12,7 +12,7 @@ const OFFER_MS = 200;
 // How long a closing handler waits for the next confirmation. That outlasts an election, or a proxy that needs
 // ten seconds to restart.
 const CONFIRM_MS = 15_000;
-// A message of this size is full. It is small, because each has to pass even a slow link within ten seconds.
+// A message of this size is full. It is small, because its host sees none of it until all of it has arrived.
 const REQUEST_BYTES = 64 << 10;
 /** The host is silent until it has the first message, which must therefore pass a slow link within seconds. */
 const GREETING_BYTES_MAX = 32 << 10;

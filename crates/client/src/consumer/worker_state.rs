@@ -27,7 +27,7 @@ use crate::{Error, StopReason, Task, random};
 
 /// How long a run may wait before another worker should get it.
 const WAIT_MAX: Duration = Duration::from_millis(z4_worker::READY_WAIT_MAX.0);
-/// A request of this size is full. It is small, because each has to pass even a slow link within ten seconds.
+/// A request of this size is full. It is small, because its host sees none of it until all of it has arrived.
 const REQUEST_BYTES: usize = 64 << 10;
 /// The host is silent until it has the first request, which must therefore pass a slow link within seconds.
 const FIRST_REQUEST_BYTES_MAX: usize = 32 << 10;

@@ -38,16 +38,16 @@ use crate::cluster::Membership;
 use crate::connect::Connect;
 use crate::connections::ClientConnection;
 use crate::login::{CallerKind, Logins, is_grpc, while_allowed};
-use crate::meter::{MESSAGE_MAX, MeteredBody};
+use crate::meter::{MeteredBody, UPLOAD_LAG_MAX};
 use crate::plain_http::PlainRoutes;
 use crate::schema::{Method, Schema};
 use crate::signed::{self, SignedApi};
 use crate::streamed_response::StreamedResponse;
 use crate::streaming_body::StreamingBody;
 
-/// A call is ended after this time if its method does not end by itself. A request can take `MESSAGE_MAX` to
-/// arrive, and a method can take `CALL_MAX`.
-const ANSWER_MAX: Duration = Duration::from_secs(CALL_MAX.as_secs() + MESSAGE_MAX.as_secs());
+/// A call is ended after this time if its method does not end by itself. A method can take `CALL_MAX`, and those that
+/// do have small requests, which arrive within `UPLOAD_LAG_MAX`.
+const ANSWER_MAX: Duration = Duration::from_secs(CALL_MAX.as_secs() + UPLOAD_LAG_MAX.as_secs());
 
 /// Everything that is served on a port.
 pub(crate) struct Calls {

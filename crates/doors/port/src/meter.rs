@@ -15,8 +15,8 @@
 //!
 //! # Invariants
 //! - No byte of a message is passed on before it is counted. Shares are in the order of the messages.
-//! - A message arrives within `MESSAGE_MAX` and never pauses for longer than `PIECE_MAX`, or its call ends. So a
-//!   slow client cannot hold on to memory.
+//! - A message keeps arriving as fast as its [`UploadDeadline`] demands, or its call ends. So a stalled client cannot
+//!   hold on to memory.
 //!
 //! Sources: gRPC over HTTP/2, "Length-Prefixed-Message".
 
@@ -39,8 +39,11 @@ use z4_types::{ErrorKind, Failure};
 use crate::budget::{Budget, MessagePermit};
 use crate::schema::{DECODED_BYTES_MAX, Method, Reader, Schema};
 
-/// How long a message can take to arrive. The largest message needs 14 Mbit/s for that.
-pub(crate) const MESSAGE_MAX: Duration = Duration::from_secs(10);
+/// The slowest upload that can go on for any length of time, in bytes per second. With our flow-control window, that
+/// allows a round trip of two seconds.
+const UPLOAD_RATE_MIN: u64 = 32 << 10;
+/// How far an upload can fall behind that rate.
+pub(crate) const UPLOAD_LAG_MAX: Duration = Duration::from_secs(10);
 /// How long a client can pause within a message. A lost packet is sent again earlier than that, even twice.
 pub(crate) const PIECE_MAX: Duration = Duration::from_secs(4);
 /// How many bytes gRPC puts in front of each message: a flag and the length.
@@ -103,8 +106,30 @@ struct Arriving {
     bytes_min: usize,
     /// How many bytes of the message are still missing.
     left: usize,
-    /// When the message has to be complete. None until its first bytes were counted.
-    end: Option<Instant>,
+    deadline: UploadDeadline,
+}
+
+/// When we give up on a message that arrives too slowly.
+///
+/// A fixed time for the whole message would refuse large ones on every attempt if their link is slow or long. So each
+/// piece earns more time, but a fast start cannot save any up for a stall at the end.
+pub(crate) struct UploadDeadline(Option<Instant>);
+
+impl UploadDeadline {
+    /// Returns a deadline that starts with the first call of `next_piece_by`.
+    pub(crate) fn new() -> Self {
+        Self(None)
+    }
+
+    /// Notes that `bytes` have just arrived, and returns when more have to come.
+    pub(crate) fn next_piece_by(&mut self, bytes: usize) -> Instant {
+        let now = Instant::now();
+        let earned = Duration::from_micros(bytes as u64 * 1_000_000 / UPLOAD_RATE_MIN);
+        let latest = now + UPLOAD_LAG_MAX;
+        let end = self.0.map_or(latest, |end| latest.min(end + earned));
+        self.0 = Some(end);
+        end.min(now + PIECE_MAX)
+    }
 }
 
 impl MeteredBody {
@@ -150,7 +175,7 @@ impl MeteredBody {
             }
             let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(cx) else {
                 if self.late.is_none() && self.is_unary() {
-                    self.late = Some(Box::pin(sleep_until(Instant::now() + MESSAGE_MAX)));
+                    self.late = Some(Box::pin(sleep_until(Instant::now() + UPLOAD_LAG_MAX)));
                 }
                 let late = self.late.as_mut().is_some_and(|late| late.as_mut().poll(cx).is_ready());
                 return if late {
@@ -247,8 +272,7 @@ impl MeteredBody {
         match &mut self.message {
             None => self.late = None,
             Some(message) => {
-                let now = Instant::now();
-                let until = (*message.end.get_or_insert(now + MESSAGE_MAX)).min(now + PIECE_MAX);
+                let until = message.deadline.next_piece_by(data.len());
                 match &mut self.late {
                     Some(late) => late.as_mut().reset(until),
                     None => self.late = Some(Box::pin(sleep_until(until))),
@@ -273,7 +297,7 @@ impl MeteredBody {
         let share = self.budget.announce(length)?;
         let reader = self.of.as_ref().map(|(schema, method)| schema.reader(*method));
         let bytes_min = if self.is_unary() { 0 } else { MESSAGE_BYTES_MIN };
-        Ok(Arriving { share, reader, length, bytes_min, left: length, end: None })
+        Ok(Arriving { share, reader, length, bytes_min, left: length, deadline: UploadDeadline::new() })
     }
 }
 
@@ -304,7 +328,8 @@ impl Arriving {
 
 pub(crate) fn too_slow() -> Failure {
     let what = format!(
-        "the request did not arrive in time, so nothing was done: sending it may take at most {MESSAGE_MAX:?}, with pauses of at most {PIECE_MAX:?}"
+        "the request did not arrive in time, so nothing was done: send at least {} KiB per second, with pauses of at most {PIECE_MAX:?}",
+        UPLOAD_RATE_MIN >> 10
     );
     Failure::new(ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what)
 }
@@ -389,6 +414,32 @@ mod tests {
         assert_eq!((&*failure.reason, begun.elapsed()), (reason::DEADLINE_EXCEEDED, PIECE_MAX));
         drop(meter);
         assert_eq!(budget.pool.used(), 0);
+    }
+
+    /// Sends a message of 1 MiB: `head` bytes at once, then `rate` bytes every second. Returns when it was refused.
+    async fn refused_after(head: usize, rate: usize) -> Option<Duration> {
+        let mut rest = Bytes::from(message(PASSED_BYTES_MAX));
+        let mut meter = metered(&Budget::new(), [rest.split_to(head)]);
+        next(&mut meter).await.expect("passes");
+
+        let begun = Instant::now();
+        while !rest.is_empty() {
+            if tokio::time::timeout(Duration::from_secs(1), next(&mut meter)).await.is_ok() {
+                return Some(begun.elapsed());
+            }
+            meter.inner = Body::new(Frames([rest.split_to(rate.min(rest.len()))].into()));
+            next(&mut meter).await.expect("passes");
+        }
+        None
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_can_take_long_but_cannot_trickle() {
+        assert_eq!(refused_after(100, UPLOAD_RATE_MIN as usize).await, None);
+        for head in [100, PASSED_BYTES_MAX - 1_000] {
+            let elapsed = refused_after(head, 1).await.expect("is refused");
+            assert_eq!(elapsed.as_secs(), UPLOAD_LAG_MAX.as_secs(), "after a head of {head} bytes");
+        }
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use std::time::Duration;
 use axum::Router;
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{timeout, timeout_at};
 use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::codegen::http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
@@ -32,7 +32,7 @@ use crate::calls::Calls;
 use crate::connections::ClientConnection;
 use crate::login::while_allowed;
 use crate::messages::protocol;
-use crate::meter::{MESSAGE_MAX, PIECE_MAX, too_slow};
+use crate::meter::{UploadDeadline, too_slow};
 use crate::origin::AllowedHostNames;
 use crate::response::{AnswerBody, FREE_BYTES, ToStatus};
 
@@ -133,10 +133,11 @@ pub(crate) async fn read(
         body.size_hint().exact().or_else(announced).map_or(REQUEST_BYTES_MAX, |length| length as usize);
     let mut share = budget.announce(length)?;
     let mut all = BytesMut::new();
-    let end = Instant::now() + MESSAGE_MAX;
+    let mut deadline = UploadDeadline::new();
+    let mut next_by = deadline.next_piece_by(0);
     loop {
         let next = std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx));
-        let next = timeout_at(end.min(Instant::now() + PIECE_MAX), next).await.map_err(|_| too_slow())?;
+        let next = timeout_at(next_by, next).await.map_err(|_| too_slow())?;
         let Some(frame) = next else { return Ok((all.freeze(), share)) };
         let frame = frame.map_err(|error| protocol(&format!("cannot read the request: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
@@ -146,6 +147,7 @@ pub(crate) async fn read(
         }
         share.grow(data.len())?;
         all.extend_from_slice(&data);
+        next_by = deadline.next_piece_by(data.len());
     }
 }
 
