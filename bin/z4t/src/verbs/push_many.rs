@@ -1,7 +1,8 @@
 //! `task push --lines` and `--repeat N`: many tasks, in batches.
 //!
 //! One thread reads lines and makes batches of a thousand. Several batches are on their way at the same time, so that
-//! the server always has one to work on.
+//! the server always has one to work on. On a slow link they would all time out together, so their number starts at
+//! one, and grows only while they are answered quickly.
 //!
 //! **If it is interrupted.** Each batch has a request ID: that of the whole push, and the number of its first line. The
 //! server remembers these for ten minutes, so a batch that is sent again creates nothing twice. When the push ends
@@ -35,7 +36,9 @@ use crate::session::Session;
 const BATCH_TASKS: usize = 1_000;
 const BATCH_BYTES: usize = 1 << 20;
 /// How many batches can be on their way to the server at the same time.
-const WINDOW: usize = 8;
+const WINDOW_MAX: usize = 8;
+/// A batch that takes longer than this halves the window.
+const QUICK_MAX: Duration = Duration::from_secs(1);
 /// At most this many failed lines are reported; further errors would say the same.
 const ERRORS_SHOWN: u64 = 10;
 /// Pause before a batch is tried again.
@@ -62,6 +65,7 @@ struct Sent {
     read: u64,
     /// The line number of each task in the batch.
     numbers: Vec<u64>,
+    sent_at: Instant,
     answer: JoinHandle<Result<Vec<Result<TaskId, Error>>, Error>>,
 }
 
@@ -77,6 +81,7 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
         queue: push.queue.clone(),
         request_id,
         sent: VecDeque::new(),
+        window: 1,
         known: false,
     };
     let prints = !stdout().is_terminal() || z4.is_json();
@@ -102,6 +107,7 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
             Err(error) => break Err(Some(Failure::Api(error))),
         };
         work.known = true;
+        work.window = next_window(work.window, sent.sent_at.elapsed());
         tally.answered = sent.end;
 
         // One write for each batch, since one for each line would take longer than the push. It may block.
@@ -147,6 +153,8 @@ struct Work<'a> {
     queue: String,
     request_id: String,
     sent: VecDeque<Sent>,
+    /// How many batches can be on their way now.
+    window: usize,
     /// Whether the server has answered before. If so, we wait for it when it does not answer for a while.
     known: bool,
 }
@@ -154,9 +162,7 @@ struct Work<'a> {
 impl Work<'_> {
     /// Sends batches until enough are on their way, and returns the oldest one. `None`: there are no more batches.
     async fn next(&mut self) -> Result<Option<Sent>, Failure> {
-        // Until the first batch has been answered, we do not know whether there is a server.
-        let window = if self.known { WINDOW } else { 1 };
-        while self.sent.len() < window {
+        while self.sent.len() < self.window {
             match self.batches.recv().await {
                 Some(batch) => {
                     let sent = self.send(batch?);
@@ -175,8 +181,13 @@ impl Work<'_> {
         let tasks = lines.into_iter().map(|(_, line)| self.template.clone().payload(line)).collect();
         let retry_timeout = self.known.then(|| retry_timeout(self.z4.timeout));
         let sending = create(self.z4.client.clone(), self.queue.clone(), tasks, request_id, retry_timeout);
-        Sent { end, read, numbers, answer: tokio::spawn(sending) }
+        Sent { end, read, numbers, sent_at: Instant::now(), answer: tokio::spawn(sending) }
     }
+}
+
+/// Returns the window after a batch that took `elapsed`: additive increase and multiplicative decrease, as in TCP.
+fn next_window(window: usize, elapsed: Duration) -> usize {
+    if elapsed <= QUICK_MAX { WINDOW_MAX.min(window + 1) } else { window.div_ceil(2) }
 }
 
 /// Creates the tasks of a batch. If the server is down or overloaded, tries again for as long as `retry_timeout` says.
@@ -380,6 +391,17 @@ mod tests {
         let expected = [(0, b"one".to_vec()), (3, b"two".to_vec()), (4, b"three".to_vec())];
         assert_eq!(found, [Batch { first: 0, end: 5, lines: expected.into(), read: 18 }]);
         assert_eq!(batches("\n\n", 0), []);
+    }
+
+    #[test]
+    fn batches_that_share_a_slow_link_do_not_time_out() {
+        let largest_window = |batch_time: Duration| {
+            let next = |window: &usize| Some(next_window(*window, batch_time * *window as u32));
+            std::iter::successors(Some(1), next).take(100).max()
+        };
+        assert_eq!(largest_window(Duration::from_millis(10)), Some(WINDOW_MAX));
+        assert_eq!(largest_window(Duration::from_millis(900)), Some(2));
+        assert_eq!(largest_window(Duration::from_secs(2)), Some(1));
     }
 
     /// The request ID of a batch contains the number of its first line. If a second run made other batches, the
