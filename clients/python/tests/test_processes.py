@@ -302,3 +302,18 @@ assert endpoints.address() == "b:1"
 
 def test_an_idle_child_gets_the_cluster_and_the_hosts_that_its_parent_discovered_after_the_fork() -> None:
     run_script(LATE_DISCOVERY)
+
+
+def test_a_child_finds_the_lock_of_a_connection_released() -> None:
+    script = """
+import os, signal
+from z4._forking import ThreadLock
+lock = ThreadLock()
+lock.__enter__()
+if os.fork() == 0:
+    signal.alarm(60)
+    with lock:
+        os._exit(0)
+assert os.wait()[1] == 0
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)

@@ -53,6 +53,30 @@ def in_child(function: Callable[[], None]) -> Callable[[], None]:
     return function
 
 
+class ThreadLock:
+    """A lock between real threads, even under gevent. A child finds it released, because its holder is gone."""
+
+    def __init__(self) -> None:
+        self._depth = depth
+        self._lock = green.original("_thread", "allocate_lock")()
+
+    def __enter__(self) -> None:
+        self._current().acquire()
+
+    def __exit__(self, *_: object) -> None:
+        self._lock.release()
+
+    def wait_until_released(self, seconds: float) -> None:
+        """Gives its holder so long to release it. The holder can be the caller, if that is a signal handler."""
+        if self._current().acquire(timeout=seconds):
+            self._lock.release()
+
+    def _current(self) -> Any:
+        if self._depth != depth:
+            self._depth, self._lock = depth, green.original("_thread", "allocate_lock")()
+        return self._lock
+
+
 def use_grpc() -> bool:
     """Returns whether gRPC works in this process. If so, notes that it will not work in children."""
     global _has_used_grpc

@@ -24,6 +24,7 @@ from urllib.parse import unquote
 
 import grpc
 
+from z4 import _forking as forking
 from z4 import _green as green
 from z4._channels import CONNECT_TIMEOUT, PING_AFTER, PING_TIMEOUT, Requests
 from z4._dialing import Peer, dial
@@ -248,7 +249,7 @@ class _Connection:
         self._pinged_at: Optional[float] = None
         self._is_closed = False
         # Guards the frames and the socket. Nothing waits while it holds this, so it cannot block an event loop.
-        self._lock = green.original("_thread", "allocate_lock")()
+        self._lock = forking.ThreadLock()
 
         deadline = min(deadline, time.monotonic() + CONNECT_TIMEOUT)
         self._socket = _connect(channel, peer, max(deadline - time.monotonic(), 0.001))
@@ -342,9 +343,8 @@ class _Connection:
     def close(self) -> None:
         """Closes our descriptor and sends nothing, so a child may do this to a connection of its parent."""
         self._is_closed = True
-        # Another thread may still be writing. In a child, that thread is gone.
-        if self._lock.acquire(timeout=CLOSE_WAIT):
-            self._lock.release()
+        # Another thread may still be writing.
+        self._lock.wait_until_released(CLOSE_WAIT)
         self._selector.close()
         self._socket.close()
 
