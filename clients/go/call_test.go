@@ -1,11 +1,13 @@
 package z4_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -41,6 +43,30 @@ func TestAHostThatIsCutOffCannotUseUpTheTimeOfACallThatMayBeRepeated(t *testing.
 			equal(t, <-isShort, false)
 		})
 	}
+}
+
+func TestPushAndWaitDoesNotSayToPushAgain(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var waits atomic.Int64
+	answer := func(w http.ResponseWriter, r *http.Request) {
+		if !strings.HasSuffix(r.URL.Path, "WaitTask") {
+			fmt.Fprint(w, `{"id": "first"}`)
+			return
+		}
+		if waits.Add(1) > 1 {
+			cancel()
+		}
+		http.Error(w, `{"code": "unavailable", "reason": "NO_LEADER"}`, http.StatusServiceUnavailable)
+	}
+	noVariables := func(string) string { return "" }
+	client := must(z4.NewClient(z4.Config{URL: fakeHost(t, answer), Timeout: time.Hour, Getenv: noVariables}))
+	defer client.Close()
+
+	_, err := z4.NewQueue[string](client, "test").PushAndWait(ctx, "a")
+	is(t, err, z4.ErrCheckFirst)
+	is(t, err, context.Canceled)
+	equal(t, err.(*z4.Error).Metadata["taskId"], "first")
 }
 
 // fakeHost starts a server, and returns its address.

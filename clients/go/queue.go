@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"maps"
 	"reflect"
 	"slices"
@@ -19,9 +20,9 @@ const (
 	payloadBytesMax  = 1 << 20
 	metadataPairsMax = 64
 	metadataBytesMax = 16 << 10
-	// A batch is sent when it has reached one of these. The server takes more, but then the first attempt may time out.
+	// A batch is sent when it has reached one of these. The server takes more, but a slow or long link would time out.
 	batchTasks = 2000
-	batchBytes = 2 << 20
+	batchBytes = 256 << 10
 	// keepForWaiting is as long as a repeated push finds the same task.
 	keepForWaiting = 10 * time.Minute
 )
@@ -78,12 +79,23 @@ func (q *Queue[T]) Push(ctx context.Context, data T, options ...PushOption) (str
 
 // PushAndWait creates a task, and waits for it as [Client.Wait] does. So that its result cannot be missed, it is kept
 // for ten minutes, unless you give [Keep].
+//
+// If the wait is cut short, the error is an [ErrCheckFirst] whose metadata "taskId" names the task.
 func (q *Queue[T]) PushAndWait(ctx context.Context, data T, options ...PushOption) (*Result, error) {
 	id, err := q.Push(ctx, data, slices.Concat([]PushOption{Keep(keepForWaiting)}, q.defaults, options)...)
 	if err != nil {
 		return nil, err
 	}
-	return q.client.Wait(ctx, id)
+
+	result, err := q.client.Wait(ctx, id)
+	// ErrTryAgain would say to push again.
+	var failure *Error
+	if errors.As(err, &failure) && errors.Is(failure, ErrTryAgain) {
+		message := "task " + id + " was created, so wait for it instead of pushing again: " + failure.Message
+		facts := map[string]string{"taskId": id}
+		err = &Error{Kind: ErrCheckFirst, Reason: failure.Reason, Message: message, Metadata: facts, cause: failure.cause}
+	}
+	return result, err
 }
 
 // PushMany creates any number of tasks, much faster than [Queue.Push], and returns their ids in the same order. The

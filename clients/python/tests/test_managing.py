@@ -75,6 +75,42 @@ def test_more_ids_than_one_call_takes(client: Client, queue: str, monkeypatch: p
     assert list(failed.value.errors) == [4]
 
 
+def test_a_job_that_has_created_something_never_says_to_try_again(
+    client: Client, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attempts = _requests.attempts
+    calls_left = 0
+
+    def attempts_until_outage(*arguments: Any) -> Any:
+        nonlocal calls_left
+        calls_left -= 1
+        if calls_left < 0:
+            raise z4.TryAgain("the host is down", "UNREACHABLE")
+        return attempts(*arguments)
+
+    def fail_after(calls: int, job: Callable[[], object]) -> Any:
+        nonlocal calls_left
+        calls_left = calls
+        with monkeypatch.context() as patch, pytest.raises(z4.Error) as failed:
+            patch.setattr(_requests, "attempts", attempts_until_outage)
+            job()
+        assert isinstance(failed.value, z4.TryAgain) == (calls == 0)
+        return failed.value
+
+    def fill_batch() -> None:
+        with client.batch(queue):
+            pass
+
+    monkeypatch.setattr(_requests, "BATCH_TASKS_MAX", 2)
+    fail_after(0, lambda: client.push_many(queue, list("abcde")))
+    partial = fail_after(1, lambda: client.push_many(queue, list("abcde")))
+    assert partial.ids == [*(task.id for task in client.tasks(queue)), None, None, None]
+    assert [error.reason for error in partial.errors.values()] == ["UNREACHABLE", "UNREACHABLE", "NOT_SENT"]
+
+    assert client.get(fail_after(1, lambda: client.push_and_wait(queue, "f")).metadata["taskId"]).text == "f"
+    client.close_batch(fail_after(1, fill_batch).metadata["batchId"])
+
+
 def test_dead_tasks_can_be_redriven(server: Server, client: Client, queue: str) -> None:
     ids = client.push_many(queue, [NewTask("x", key=f"k{n}") for n in range(5)])
     work(server, queue, reject, 5)

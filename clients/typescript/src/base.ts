@@ -3,7 +3,7 @@
 import type { Methods } from "./api.ts";
 import { type Duration, toMillis, toSeconds } from "./duration.ts";
 import { FixRequest, TaskFailed, TryAgain, WaitTimeout } from "./errors.ts";
-import { checkOptions, fromItem, invalid, type ItemError, refuseUnknown } from "./failures.ts";
+import { checkOptions, fromItem, invalid, type ItemError, partlyDone, refuseUnknown } from "./failures.ts";
 import { readConfig, readCounts, readStats, toTaskListRequest } from "./management.ts";
 import type { ConfigJson, CountsJson, QueueConfig, QueueCounts, QueueStats } from "./management.ts";
 import type { PurgeOptions, SetQueueOptions, TaskListOptions } from "./management.ts";
@@ -130,7 +130,9 @@ export abstract class BaseClient {
     if (typeof fill !== "function") throw invalid("give a function that fills the batch, or use openBatch");
     const id = await this.openBatch(queue, { ...options, close: false });
     await fill(id);
-    await this.closeBatch(id, { signal: options.signal });
+
+    const advice = `batch ${id} was filled, so call closeBatch instead of filling another`;
+    await this.closeBatch(id, { signal: options.signal }).catch(partlyDone(advice, { batchId: id }));
     return id;
   }
 

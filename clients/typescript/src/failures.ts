@@ -114,3 +114,11 @@ export function brief(error: unknown): string {
   const { message, code } = Object(error);
   return String(message || code || error);
 }
+
+/** Handles the failure of a later call in a job whose first call took effect. `TryAgain` would say to repeat all. */
+export function partlyDone(advice: string, metadata: Record<string, string>): (error: unknown) => never {
+  return (error) => {
+    if (!(error instanceof errors.TryAgain || error instanceof errors.CheckFirst)) throw error;
+    throw new errors.CheckFirst(`${advice}: ${error.message}`, error.reason, { metadata });
+  };
+}

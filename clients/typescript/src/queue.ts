@@ -4,7 +4,7 @@ import type { BaseClient, ProducerOptions } from "./base.ts";
 import { anyValue, bytes, checkCodec, type Codec, decodePayload, stringFormatOf, toBase64 } from "./codec.ts";
 import { toMillis } from "./duration.ts";
 import { Denied, FixRequest, SomeFailed, TryAgain, type Z4Error } from "./errors.ts";
-import { brief, checkOptions, fromItem, invalid, type ItemError, ours, refuseUnknown } from "./failures.ts";
+import { brief, checkOptions, fromItem, invalid, type ItemError, ours, partlyDone, refuseUnknown } from "./failures.ts";
 import { isThenable } from "./json.ts";
 import { BATCH_LABEL } from "./labels.ts";
 import type { PushBatcher } from "./net/batching.ts";
@@ -18,9 +18,9 @@ import type { PreparedTask } from "./steps.ts";
 import type { StoredTask } from "./stored.ts";
 
 const PAYLOAD_BYTES_MAX = 1 << 20;
-// A batch is sent when it has reached one of these. The server takes more, but then the first attempt may time out.
+// A batch is sent when it has reached one of these. The server takes more, but a slow or long link would time out.
 const BATCH_TASKS = 2000;
-const BATCH_LENGTH = 2 << 20;
+const BATCH_LENGTH = 256 << 10;
 // Larger tasks gain little from sharing a request with concurrent pushes, and would hold up the others.
 const BATCHED_TASK_LENGTH_MAX = 16 << 10;
 // As long as a repeated push finds the same task.
@@ -159,7 +159,10 @@ export class ProducerQueue<T = unknown, R = unknown> {
     // A wrong timeout must be refused before there is a task.
     toMillis("timeout", timeout);
     if (!this.#defaults.keep) ofPush.keep ??= KEEP_FOR_WAITING;
-    return this.wait(await this.push(data, ofPush), { timeout, signal: options.signal });
+
+    const id = await this.push(data, ofPush);
+    const advice = `task ${id} was created, so wait for it instead of pushing again`;
+    return await this.wait(id, { timeout, signal: options.signal }).catch(partlyDone(advice, { taskId: id }));
   }
 
   /**

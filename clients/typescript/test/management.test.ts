@@ -100,6 +100,20 @@ test("statistics are never silently incomplete, and a purge goes on until it is 
   assert.equal(await producer.purgeQueue("large"), 7);
 });
 
+test("a job that has created something never says to try again", async () => {
+  const outage = { code: "unavailable", reason: "NO_LEADER" };
+  const fetch: typeof globalThis.fetch = (url) => {
+    const isFirstCall = /CreateTask|OpenBatch/.test(String(url));
+    return Promise.resolve(isFirstCall ? Response.json({ id: "first" }) : Response.json(outage, { status: 503 }));
+  };
+  const producer = new Producer({ env: {}, timeout: "1s", fetch });
+
+  const waiting = producer.queue("q").pushAndWait("a", { timeout: "1ms" });
+  await assert.rejects(waiting, { name: "CheckFirst", metadata: { taskId: "first" } });
+  const filling = producer.withBatch("q", {}, () => Promise.resolve());
+  await assert.rejects(filling, { name: "CheckFirst", metadata: { batchId: "first" } });
+});
+
 test("a change that may make a webhook secret is not repeated", async (t) => {
   let calls = 0;
   t.mock.method(globalThis, "fetch", () => {

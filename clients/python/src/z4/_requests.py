@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import time
 import warnings
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar, Union, overload
 
@@ -20,7 +21,17 @@ from z4._calls import Call, Effect, Method, Steps, attempts
 from z4._cluster import AsyncCluster, Cluster
 from z4._convert import Seconds
 from z4._request_ids import request_id
-from z4.errors import Error, FixRequest, NotFound, SomeFailed, TaskFailed, TryAgain, WaitTimeout, from_failure
+from z4.errors import (
+    CheckFirst,
+    Error,
+    FixRequest,
+    NotFound,
+    SomeFailed,
+    TaskFailed,
+    TryAgain,
+    WaitTimeout,
+    from_failure,
+)
 from z4.labels import BATCH
 from z4.queues import ConsumerInfo, Event, QueueStats
 from z4.results import Matched, Result
@@ -35,8 +46,8 @@ Page = Tuple[List[T], Optional[str]]
 """Some items of a list, and the token for the next ones. That is None at the end."""
 
 BATCH_TASKS_MAX = 8192
-BATCH_BYTES_MAX = 7 << 20
-"""A little less than the 8 MiB that the server takes."""
+BATCH_BYTES_MAX = 256 << 10
+"""The server takes 8 MiB, but a batch has to pass a slow or long link before its call times out."""
 PAGE_SIZE = 1000
 SENT_BACK_MAX = 1000
 """How many dead letters the server sends back in one call."""
@@ -98,14 +109,26 @@ def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional
     check.optional(check.filled, "batch", batch_id)
     ids: Dict[int, str] = {}
     errors: Dict[int, Error] = {}
-    for batch in _batches(queue, check.items("tasks", tasks), errors):
+    batches = _batches(queue, check.items("tasks", tasks), errors)
+    for batch in batches:
         request = pb.BatchCreateTasksRequest(queue=queue, tasks=batch.values(), request_id=request_id())
         if batch_id:
-            # These are copies, so a `NewTask` can be used for another batch. `BATCH_BYTES_MAX` leaves room for this.
+            # These are copies, so a `NewTask` can be used for another batch.
             for task in request.tasks:
                 task.metadata[BATCH] = batch_id
-        with tracing.sending(queue, request.tasks):
-            reply = yield from _make(hosts, call(request, repeatable=True))
+
+        try:
+            with tracing.sending(queue, request.tasks):
+                reply = yield from _make(hosts, call(request, repeatable=True))
+        except Error as error:
+            if not ids:
+                raise
+            # The error speaks only of this batch. Each further one would take as long to fail.
+            not_sent = TryAgain("an earlier batch has failed", "NOT_SENT")
+            errors.update(dict.fromkeys(batch, error))
+            errors.update(dict.fromkeys([index for unsent in batches for index in unsent], not_sent))
+            break
+
         indexes = list(batch)
         ids.update((index, id) for index, id in zip(indexes, reply.ids) if id)
         errors.update((indexes[item.index], from_failure(item.failure)) for item in reply.errors)
@@ -156,6 +179,24 @@ def wait(hosts: Hosts, id: str, timeout: Optional[Seconds]) -> Steps[Result]:
         if time.monotonic() >= until:
             said = f"task {id} is still {state} after {seconds:g} s; wait again, or ask `explain` why"
             raise WaitTimeout(said, "WAIT_TIMEOUT", metadata=facts)
+
+
+def push_and_wait(
+    hosts: Hosts, queue: str, payload: Any, options: TaskOptions, timeout: Optional[Seconds]
+) -> Steps[Result]:
+    """Creates a task, and waits until it has ended."""
+    id = yield from push(hosts, queue, payload, options)
+    with _partly_done(f"task {id} was created, so wait for it instead of pushing again", taskId=id):
+        return (yield from wait(hosts, id, timeout))
+
+
+@contextmanager
+def _partly_done(advice: str, **facts: str) -> Iterator[None]:
+    """Surrounds the later calls of a job whose first call took effect. `TryAgain` would say to repeat the whole job."""
+    try:
+        yield
+    except (TryAgain, CheckFirst) as error:
+        raise CheckFirst(f"{advice}: {error.message}", error.reason, metadata=facts) from None
 
 
 _ENDS = {"dead": "is dead", "cancelled": "was cancelled", "expired": "has expired"}
@@ -282,6 +323,12 @@ def open_batch(hosts: Hosts, request: steps_pb2.OpenBatchRequest) -> Steps[str]:
     opening = replace(call(request, _id, repeatable=True), request_id=request.request_id)
     with tracing.sending(request.queue, tasks):
         return (yield from _make(hosts, opening))
+
+
+def close_filled_batch(hosts: Hosts, id: str) -> Steps[None]:
+    """Closes a batch at the end of the `with` block that has opened and filled it."""
+    with _partly_done(f"batch {id} was filled, so call close_batch instead of filling another", batchId=id):
+        yield from _make(hosts, of_batch("CloseBatch", id, Effect.WRITES))
 
 
 def of_batch(method: str, id: str, effect: Effect) -> Call[Any]:

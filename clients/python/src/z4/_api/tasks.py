@@ -62,8 +62,7 @@ class TaskCalls(Calls):
         check.optional(check.seconds, "timeout", timeout)
         if options.get("keep") is None:
             options["keep"] = requests.KEEP_FOR_WAITING
-        id = self._run(requests.push(self._cluster, queue, payload, options))
-        return self._run(requests.wait(self._cluster, id, timeout))
+        return self._run(requests.push_and_wait(self._cluster, queue, payload, options, timeout))
 
     def get(self, id: Optional[str] = None, *, queue: str = "", key: str = "", stale: bool = False) -> StoredTask:
         """Returns a task by its id, or by its queue and key. Raises `NotFound` if it has ended and was not kept.

@@ -41,7 +41,7 @@ class StepCalls(Calls):
         """
         id = await self._run(requests.open_batch(self._cluster, new_batch(queue, False, options)))
         yield OpenBatch(self._cluster, id)
-        await self._call(requests.of_batch("CloseBatch", id, Effect.WRITES))
+        await self._run(requests.close_filled_batch(self._cluster, id))
 
     async def open_batch(self, queue: str, *, close: bool = False, **options: Unpack[BatchOptions]) -> str:
         """Opens a batch that is listed in `queue`, and returns its id. Tasks of any queue join it with `batch=id`.
