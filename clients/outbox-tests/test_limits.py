@@ -80,7 +80,7 @@ def test_python(url):
     def accepts(case):
         options = {re.sub("([A-Z])", r"_\1", name).lower(): for_python(name, value) for name, value in case.items()}
         try:
-            z4.outbox.push(connection, payload="", **options)
+            z4.outbox.push(connection, payload=b"", **options)
         except z4.FixRequest:
             return False
         return True
