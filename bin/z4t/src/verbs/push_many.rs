@@ -18,6 +18,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal as _, stdout};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -31,10 +32,10 @@ use crate::failure::{Failure, code_of};
 use crate::output::{self, Progress, TextTone, things};
 use crate::session::Session;
 
-/// A batch is full when it has this many tasks, or [`BATCH_BYTES`] of payloads. A server needs some milliseconds
-/// for it.
+/// A batch is full when it has this many tasks, or [`BATCH_BYTES`] of payloads. That passes a slow link before
+/// its call times out.
 const BATCH_TASKS: usize = 1_000;
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 256 << 10;
 /// How many batches can be on their way to the server at the same time.
 const WINDOW_MAX: usize = 8;
 /// A batch that takes longer than this halves the window.
@@ -66,8 +67,11 @@ struct Sent {
     /// The line number of each task in the batch.
     numbers: Vec<u64>,
     sent_at: Instant,
-    answer: JoinHandle<Result<Vec<Result<TaskId, Error>>, Error>>,
+    answer: JoinHandle<Result<Answers, Error>>,
 }
+
+/// The outcome for each task of a batch.
+type Answers = Vec<Result<TaskId, Error>>;
 
 pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
     let template = template(&push, Vec::new())?;
@@ -76,38 +80,31 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
     let request_id = push.request_id.clone().unwrap_or_else(z4_client::request_id);
     let mut work = Work {
         z4,
-        batches,
+        batches: Some(batches),
+        read_failure: None,
         template,
         queue: push.queue.clone(),
         request_id,
         sent: VecDeque::new(),
         window: 1,
+        // Concurrent batches can overtake each other, and a group may be serial.
+        window_max: if push.group.is_some() { 1 } else { WINDOW_MAX },
         known: false,
     };
     let prints = !stdout().is_terminal() || z4.is_json();
     let mut tally = Tally { total, pushed: 0, failed: 0, worst: 0, answered: push.skip, prints };
     let mut progress = Progress::new("pushed");
     let end = loop {
-        let sent = tokio::select! {
+        let (sent, answers) = tokio::select! {
             biased;
             () = signals.stop() => break Err(None),
-            next = work.next() => match next {
-                Ok(Some(sent)) => sent,
+            next = work.next_answered() => match next {
+                Ok(Some(answered)) => answered,
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(Some(error)),
             },
         };
-        let answer = tokio::select! {
-            biased;
-            () = signals.stop() => break Err(None),
-            answer = sent.answer => answer.map_err(|panic| Failure::Failed(panic.to_string()))?,
-        };
-        let ids = match answer {
-            Ok(answers) => tally.take(z4, &sent.numbers, answers, &mut progress),
-            Err(error) => break Err(Some(Failure::Api(error))),
-        };
-        work.known = true;
-        work.window = next_window(work.window, sent.sent_at.elapsed());
+        let ids = tally.take(z4, &sent.numbers, answers, &mut progress);
         tally.answered = sent.end;
 
         // One write for each batch, since one for each line would take longer than the push. It may block.
@@ -133,45 +130,78 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
             let is_in_doubt =
                 matches!(&why, Some(Failure::Api(error)) if error.kind() == ErrorKind::OutcomeUnknown);
             if push.lines && (work.known || is_in_doubt || why.is_none()) {
-                output::talk(format_args!(
-                    "not all lines were pushed; to continue, repeat the command within ten minutes with these options:\n  \
-                     --skip {} --request-id {}",
-                    tally.answered, work.request_id
-                ));
+                let uncounted_for = work.sent.front().map_or(Duration::ZERO, |sent| sent.sent_at.elapsed());
+                let last_sent = work.sent.back().map_or(tally.answered, |sent| sent.end);
+                let advice = resume_advice(tally.answered, last_sent, uncounted_for, &work.request_id);
+                output::talk(format_args!("not all lines were pushed; {advice}"));
             }
             Err(Failure::Partly(why.map_or(1, |why| why.code())))
         }
     }
 }
 
+/// Says how to continue after `answered` lines. Those up to `last_sent` may have been stored `uncounted_for` ago.
+fn resume_advice(answered: u64, last_sent: u64, uncounted_for: Duration, request_id: &str) -> String {
+    match REPEAT_MAX.saturating_sub(uncounted_for).as_secs() / 60 {
+        0 => format!(
+            "lines {} to {last_sent} may have been pushed, and repeating them could now create duplicates. Check the \
+             queue, then continue with --skip",
+            answered + 1
+        ),
+        minutes => format!(
+            "to continue, repeat the command within {} with these options:\n  --skip {answered} --request-id {request_id}",
+            things(minutes, "minute")
+        ),
+    }
+}
+
 /// Sends batches, several at a time, and returns their results in order.
 struct Work<'a> {
     z4: &'a Session,
-    batches: mpsc::Receiver<Result<Batch, Failure>>,
+    /// The input, until it has ended or failed.
+    batches: Option<Batches>,
+    /// Is reported after the batches that were sent before it.
+    read_failure: Option<Failure>,
     /// The template for all tasks: a task with all its options, but without a payload.
     template: NewTask,
     queue: String,
     request_id: String,
+    /// The batches that may have been stored, and that we have not returned yet.
     sent: VecDeque<Sent>,
     /// How many batches can be on their way now.
     window: usize,
+    window_max: usize,
     /// Whether the server has answered before. If so, we wait for it when it does not answer for a while.
     known: bool,
 }
 
 impl Work<'_> {
-    /// Sends batches until enough are on their way, and returns the oldest one. `None`: there are no more batches.
-    async fn next(&mut self) -> Result<Option<Sent>, Failure> {
-        while self.sent.len() < self.window {
-            match self.batches.recv().await {
-                Some(batch) => {
-                    let sent = self.send(batch?);
-                    self.sent.push_back(sent);
+    /// Sends batches until the oldest one is answered, and returns that. `None`: there are no more batches.
+    ///
+    /// An answer never waits for more input, because its request ID could expire meanwhile.
+    async fn next_answered(&mut self) -> Result<Option<(Sent, Answers)>, Failure> {
+        loop {
+            let has_room = self.sent.len() < self.window;
+            let answer = OptionFuture::from(self.sent.front_mut().map(|oldest| &mut oldest.answer));
+            let input = OptionFuture::from(self.batches.as_mut().filter(|_| has_room).map(Batches::recv));
+
+            tokio::select! {
+                biased;
+                Some(batch) = input => match batch {
+                    Some(Ok(batch)) => self.sent.push_back(self.send(batch)),
+                    ended => (self.batches, self.read_failure) = (None, ended.and_then(Result::err)),
+                },
+                Some(answer) = answer => {
+                    let answers = answer.map_err(|panic| Failure::Failed(panic.to_string()))?;
+                    let answers = answers.map_err(Failure::Api)?;
+                    let sent = self.sent.pop_front().expect("it was answered");
+                    self.known = true;
+                    self.window = next_window(self.window, sent.sent_at.elapsed()).min(self.window_max);
+                    return Ok(Some((sent, answers)));
                 }
-                None => break,
+                else => return self.read_failure.take().map_or(Ok(None), Err),
             }
         }
-        Ok(self.sent.pop_front())
     }
 
     fn send(&self, batch: Batch) -> Sent {
@@ -197,7 +227,7 @@ async fn create(
     tasks: Vec<NewTask>,
     request_id: String,
     retry_timeout: Option<Duration>,
-) -> Result<Vec<Result<TaskId, Error>>, Error> {
+) -> Result<Answers, Error> {
     let until = Instant::now() + retry_timeout.unwrap_or_default();
     // The first error after which the tasks may exist, and when to give up because of it.
     let mut doubt: Option<(Error, Instant)> = None;
@@ -238,13 +268,7 @@ struct Tally {
 
 impl Tally {
     /// Counts the answers to a batch, and returns the IDs to print.
-    fn take(
-        &mut self,
-        z4: &Session,
-        numbers: &[u64],
-        answers: Vec<Result<TaskId, Error>>,
-        progress: &mut Progress,
-    ) -> String {
+    fn take(&mut self, z4: &Session, numbers: &[u64], answers: Answers, progress: &mut Progress) -> String {
         let mut ids = String::new();
         for (number, answer) in numbers.iter().zip(answers) {
             match answer {
@@ -402,6 +426,14 @@ mod tests {
         assert_eq!(largest_window(Duration::from_millis(10)), Some(WINDOW_MAX));
         assert_eq!(largest_window(Duration::from_millis(900)), Some(2));
         assert_eq!(largest_window(Duration::from_secs(2)), Some(1));
+    }
+
+    #[test]
+    fn the_time_to_resume_counts_from_the_oldest_uncounted_batch() {
+        let advice = |seconds| resume_advice(1_000, 3_000, Duration::from_secs(seconds), "id");
+        assert!(advice(0).contains("within 9 minutes") && advice(0).ends_with("--skip 1000 --request-id id"));
+        assert!(advice(450).contains("within 1 minute "));
+        assert!(advice(660).starts_with("lines 1001 to 3000 may have been pushed"));
     }
 
     /// The request ID of a batch contains the number of its first line. If a second run made other batches, the

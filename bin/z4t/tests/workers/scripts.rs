@@ -39,13 +39,24 @@ async fn a_push_that_fails_says_how_to_continue() {
 
 #[tokio::test]
 async fn sigterm_ends_a_push_whose_output_is_not_read() {
-    // The output of the third batch has to wait, or of the second if pipes are small. Seven more are sent ahead.
+    // `yes` fills the pipe, so the output of the first batch has to wait.
     let script = r#"mkfifo pipe; seq 20000 > lines
+        yes 1<>pipe 2>/dev/null & trap "kill $!" EXIT
         "$0" task push "$1" @lines --lines 1<>pipe 2>said &
-        until z4t task list "$1" --limit 9000 -o json 2>/dev/null | wc -l | grep -q 9000; do :; done
+        until z4t task list "$1" --limit 1000 -o json 2>/dev/null | wc -l | grep -q 1000; do :; done
         kill $!
         for _ in $(seq 600); do grep -q -e --request-id said && exit; sleep 0.1; done
         kill -9 $!; exit 1"#;
+    assert_eq!(Cluster::start(1).await.bash(script, QUEUE), Ok(()));
+}
+
+#[tokio::test]
+async fn a_push_counts_its_batches_while_it_waits_for_more_input() {
+    let script = r#"mkfifo pipe; : > ids
+        "$0" task push "$1" - --lines 0<>pipe >ids 2>/dev/null & trap "kill $!" EXIT
+        seq 3000 > pipe
+        for _ in $(seq 600); do wc -l < ids | grep -q 3000 && exit; sleep 0.1; done
+        exit 1"#;
     assert_eq!(Cluster::start(1).await.bash(script, QUEUE), Ok(()));
 }
 
