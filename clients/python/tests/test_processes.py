@@ -7,13 +7,15 @@ import sys
 import threading
 from pathlib import Path
 from typing import Any, List, Tuple
+from unittest.mock import MagicMock
 
 import pytest
 from servers import WITHIN, Server, until
 from test_security import Secured
 from workers import Workers, both_clients, consuming
 
-from z4 import Client, NewTask, _signals
+from z4 import Client, NewTask, _forking, _signals
+from z4._streams import Stream
 
 WAYS = [
     "pool fork",
@@ -317,3 +319,14 @@ if os.fork() == 0:
 assert os.wait()[1] == 0
 """
     subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_a_child_does_not_open_the_stream_of_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fork_during_the_search(_: object) -> Tuple[str, None]:
+        monkeypatch.setattr(_forking, "depth", _forking.depth + 1)
+        return "no port", None
+
+    cluster, has_ended = MagicMock(run=fork_during_the_search), threading.Event()
+    Stream(cluster, lambda *_: has_ended.set())
+    assert has_ended.wait(WITHIN)
+    cluster.transport().stream_stream().assert_not_called()

@@ -43,6 +43,7 @@ class Stream:
         self._lock = threading.Lock()
         self._call: Any = None
         self._is_cancelled = False
+        self._fork_depth = forking.depth
         try:
             threading.Thread(target=self._run, name="z4-stream", daemon=True).start()
         except RuntimeError as error:
@@ -84,7 +85,8 @@ class Stream:
             )
             cluster.read_token_again()
             with self._lock:
-                if self._is_cancelled:
+                # Under gevent, a child has a copy of this thread. Its call would replace the parent's stream.
+                if self._is_cancelled or self._fork_depth != forking.depth:
                     return None
                 self._call = work(self._requests, metadata=cluster.metadata)
                 self.called_at = time.monotonic()
