@@ -25,8 +25,8 @@ from z4._dialing import Peer, dial
 from z4._target import Target
 from z4.errors import FixRequest, unreachable, untrusted
 
-FETCH_TIMEOUT = 2.0
-"""How many seconds a host has to send its CAs. It has as long for any other connection."""
+FETCH_TIMEOUT = 4.0
+"""How many seconds a host has to send its CAs. That takes more round trips than any other connection."""
 FETCH_BYTES_MAX = 1 << 20
 """The CAs of a whole system fit four times."""
 CA_OF_SECRET = b"z4 cluster secret"
