@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from datetime import datetime, timedelta, timezone
-from typing import Any, Callable, List
+from typing import Any, Callable, Iterator, List
 
 import pytest
 from servers import WITHIN, Server, until
@@ -106,6 +106,13 @@ def test_a_job_that_has_created_something_never_says_to_try_again(
     partial = fail_after(1, lambda: client.push_many(queue, list("abcde")))
     assert partial.ids == [*(task.id for task in client.tasks(queue)), None, None, None]
     assert [error.reason for error in partial.errors.values()] == ["UNREACHABLE", "UNREACHABLE", "NOT_SENT"]
+
+    def read_until_outage() -> Iterator[str]:
+        yield from "ghi"
+        raise z4.TryAgain("the host is down", "UNREACHABLE")
+
+    partial = fail_after(2, lambda: client.push_many(queue, read_until_outage()))
+    assert [id and client.get(id).text for id in partial.ids] == ["g", "h", "i", None]
 
     assert client.get(fail_after(1, lambda: client.push_and_wait(queue, "f")).metadata["taskId"]).text == "f"
     client.close_batch(fail_after(1, fill_batch).metadata["batchId"])

@@ -5,6 +5,7 @@ Such a job is a generator of steps, as in `z4._calls`, so that `Client` and `Asy
 
 from __future__ import annotations
 
+import itertools
 import math
 import time
 import warnings
@@ -140,8 +141,21 @@ def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional
 def _batches(queue: str, tasks: Iterable[Any], errors: Dict[int, Error]) -> Iterator[Dict[int, pb.NewTask]]:
     """Returns tasks by their indexes, in batches of a size that the server takes. Wrong ones go to `errors`."""
     batch: Dict[int, pb.NewTask] = {}
-    size = 0
-    for index, task in enumerate(tasks):
+    size, has_yielded = 0, False
+    remaining = iter(tasks)
+    for index in itertools.count():
+        try:
+            task = next(remaining)
+        except StopIteration:
+            break
+        except Exception as error:
+            if not has_yielded:
+                raise
+            # The caller needs the ids of earlier batches. If the iterable reads from z4, this can even be `TryAgain`.
+            errors[index] = FixRequest(f"tasks[{index}] and all later tasks were not read: {error!r}", "NOT_READ")
+            errors[index].__cause__ = error
+            break
+
         try:
             new = listed_task(f"tasks[{index}]", queue, task)
         except FixRequest as error:
@@ -151,7 +165,7 @@ def _batches(queue: str, tasks: Iterable[Any], errors: Dict[int, Error]) -> Iter
         new_size = new.ByteSize() + 8 + tracing.LABEL_BYTES
         if batch and (len(batch) == BATCH_TASKS_MAX or size + new_size > BATCH_BYTES_MAX):
             yield batch
-            batch, size = {}, 0
+            batch, size, has_yielded = {}, 0, True
         batch[index] = new
         size += new_size
     if batch:
