@@ -21,6 +21,7 @@ use crate::input::Input;
 use crate::names;
 use crate::queue::{CACHED_MAX, Cache};
 use crate::signature::Signature;
+use crate::unverified::UnverifiedUploads;
 use crate::wire::{Protocol, header};
 
 const DEFAULT_REGION: &str = "us-east-1";
@@ -29,6 +30,7 @@ struct Door {
     service: Service,
     cache: Cache,
     lanes: JsonConversionPool,
+    unverified: UnverifiedUploads,
     /// The ids of requests count up from this random number.
     first_id: u128,
     requests: AtomicU64,
@@ -45,6 +47,7 @@ pub fn open(port: &mut PortBuilder, service: &Service) {
         service: service.clone(),
         cache: Cache::new(CACHED_MAX),
         lanes: JsonConversionPool(service.pool(PoolKind::Conversions).clone()),
+        unverified: UnverifiedUploads::new(),
         first_id: u128::from_le_bytes(random.expose()),
         requests: AtomicU64::new(0),
     }));
@@ -137,9 +140,8 @@ impl Door {
 
         // Until the signature is checked, the body must not take the memory of the key's user.
         signature.check(head, self.service.handle().wall())?;
-        let body = exchange
-            .read(head, PoolClaim { user: key.unverified_user, is_admin: false, ..PoolClaim::NO_USER })
-            .await?;
+        let claim = PoolClaim { user: key.unverified_user, is_admin: false, ..PoolClaim::NO_USER };
+        let body = self.unverified.run(claim.user, exchange.read(head, claim)).await?;
         if !signature.is_made_with(&key.secret, head, &body) {
             let what = "The signature does not match. Check the secret access key, and that no proxy changes the Host header.";
             self.service.refuse_login(

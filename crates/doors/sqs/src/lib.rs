@@ -33,6 +33,7 @@ mod names;
 mod queue;
 mod receipt;
 mod signature;
+mod unverified;
 mod wire;
 
 pub use door::open;
