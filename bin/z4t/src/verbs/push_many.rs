@@ -24,6 +24,8 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 use z4_client::{Client, Error, ErrorKind, NewTask, TaskId};
+use z4_proto::reason;
+use z4_types::limits::PAYLOAD_BYTES_MAX;
 
 use super::push::{payload, template};
 use super::stop_signals::{Signals, at, retry_timeout};
@@ -32,8 +34,8 @@ use crate::failure::{Failure, code_of};
 use crate::output::{self, Progress, TextTone, things};
 use crate::session::Session;
 
-/// A batch is full when it has this many tasks, or [`BATCH_BYTES`] of payloads. That passes a slow link before
-/// its call times out.
+/// A batch is full when it has this many tasks, or [`BATCH_BYTES`] of payloads and labels. That passes a slow link
+/// before its call times out.
 const BATCH_TASKS: usize = 1_000;
 const BATCH_BYTES: usize = 256 << 10;
 /// How many batches can be on their way to the server at the same time.
@@ -129,27 +131,33 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
             }
             let is_in_doubt =
                 matches!(&why, Some(Failure::Api(error)) if error.kind() == ErrorKind::OutcomeUnknown);
-            if push.lines && (work.known || is_in_doubt || why.is_none()) {
+            if work.known || is_in_doubt || why.is_none() {
                 let uncounted_for = work.sent.front().map_or(Duration::ZERO, |sent| sent.sent_at.elapsed());
-                let last_sent = work.sent.back().map_or(tally.answered, |sent| sent.end);
-                let advice = resume_advice(tally.answered, last_sent, uncounted_for, &work.request_id);
-                output::talk(format_args!("not all lines were pushed; {advice}"));
+                let uncounted = work.sent.iter().map(|sent| sent.numbers.len() as u64).sum();
+                let skip = push.lines.then_some(tally.answered);
+                output::talk(format_args!(
+                    "{}",
+                    resume_advice(skip, uncounted, uncounted_for, &work.request_id)
+                ));
             }
             Err(Failure::Partly(why.map_or(1, |why| why.code())))
         }
     }
 }
 
-/// Says how to continue after `answered` lines. Those up to `last_sent` may have been stored `uncounted_for` ago.
-fn resume_advice(answered: u64, last_sent: u64, uncounted_for: Duration, request_id: &str) -> String {
+/// Says how to continue. After the first `skip` lines, `uncounted` tasks may have been stored `uncounted_for` ago.
+fn resume_advice(skip: Option<u64>, uncounted: u64, uncounted_for: Duration, request_id: &str) -> String {
+    let mut advice = format!("not all {} were pushed", if skip.is_some() { "lines" } else { "tasks" });
+    if uncounted > 0 {
+        advice += &format!(", but up to {} more may have been", output::count(uncounted));
+    }
+
+    let skip = skip.map(|lines| format!("--skip {lines} ")).unwrap_or_default();
     match REPEAT_MAX.saturating_sub(uncounted_for).as_secs() / 60 {
-        0 => format!(
-            "lines {} to {last_sent} may have been pushed, and repeating them could now create duplicates. Check the \
-             queue, then continue with --skip",
-            answered + 1
-        ),
+        0 => format!("{advice}; check the queue first, because a repeat could now push those twice"),
         minutes => format!(
-            "to continue, repeat the command within {} with these options:\n  --skip {answered} --request-id {request_id}",
+            "{advice}; to continue, repeat the command within {}, with the same input and these options:\n  \
+             {skip}--request-id {request_id}",
             things(minutes, "minute")
         ),
     }
@@ -207,12 +215,24 @@ impl Work<'_> {
     fn send(&self, batch: Batch) -> Sent {
         let Batch { first, end, lines, read } = batch;
         let request_id = format!("{}/{first}", self.request_id);
-        let numbers = lines.iter().map(|(number, _)| *number).collect();
+
+        // A huge line would fail its whole batch. Once it is edited, later batches would get other request IDs.
+        let (lines, too_large): (Vec<_>, Vec<_>) =
+            lines.into_iter().partition(|(_, line)| line.len() <= PAYLOAD_BYTES_MAX);
+        let numbers = lines.iter().chain(&too_large).map(|(number, _)| *number).collect();
+        let refusals = Vec::from_iter(too_large.iter().map(|(_, line)| Err(payload_too_large(line.len()))));
+
         let tasks = lines.into_iter().map(|(_, line)| self.template.clone().payload(line)).collect();
         let retry_timeout = self.known.then(|| retry_timeout(self.z4.timeout));
         let sending = create(self.z4.client.clone(), self.queue.clone(), tasks, request_id, retry_timeout);
-        Sent { end, read, numbers, sent_at: Instant::now(), answer: tokio::spawn(sending) }
+        let answer = tokio::spawn(async move { Ok(sending.await?.into_iter().chain(refusals).collect()) });
+        Sent { end, read, numbers, sent_at: Instant::now(), answer }
     }
+}
+
+fn payload_too_large(bytes: usize) -> Error {
+    let what = format!("the payload has {bytes} bytes, and the limit is 1 MiB; push a reference to it");
+    z4_types::Failure::new(ErrorKind::Invalid, reason::PAYLOAD_TOO_LARGE, what).into()
 }
 
 /// Returns the window after a batch that took `elapsed`: additive increase and multiplicative decrease, as in TCP.
@@ -228,6 +248,10 @@ async fn create(
     request_id: String,
     retry_timeout: Option<Duration>,
 ) -> Result<Answers, Error> {
+    if tasks.is_empty() {
+        return Ok(Vec::new());
+    }
+
     let until = Instant::now() + retry_timeout.unwrap_or_default();
     // The first error after which the tasks may exist, and when to give up because of it.
     let mut doubt: Option<(Error, Instant)> = None;
@@ -311,11 +335,12 @@ type Batches = mpsc::Receiver<Result<Batch, Failure>>;
 /// Returns the batches to push, and the total size of the input in bytes, if it is known.
 fn source(push: &Push) -> Result<(Batches, Option<u64>), Failure> {
     let (sender, batches) = mpsc::channel(2);
+    let label_bytes = push.meta.iter().map(|(key, value)| key.len() + value.len()).sum();
     if !push.lines {
         let (line, count) = (payload(&push.payload)?, push.repeat);
         spawn_blocking(move || {
             let lines = (0..count).map(|_| Ok(line.clone()));
-            batch(lines, 0, 1, |batch| sender.blocking_send(batch).is_ok());
+            batch(lines, 0, 1, label_bytes, |batch| sender.blocking_send(batch).is_ok());
         });
         return Ok((batches, Some(count)));
     }
@@ -334,7 +359,9 @@ fn source(push: &Push) -> Result<(Batches, Option<u64>), Failure> {
         }
         None => (Box::new(std::io::Cursor::new(push.payload.clone())), None),
     };
-    spawn_blocking(move || batch(lines(input), skip, 0, |batch| sender.blocking_send(batch).is_ok()));
+    spawn_blocking(move || {
+        batch(lines(input), skip, 0, label_bytes, |batch| sender.blocking_send(batch).is_ok())
+    });
     Ok((batches, total))
 }
 
@@ -351,11 +378,12 @@ fn lines(mut input: Box<dyn BufRead + Send>) -> impl Iterator<Item = Result<Vec<
 }
 
 /// Puts lines into batches and passes each to `give`, until that returns false. For the progress, each line counts
-/// as `weight` bytes, or as its length if `weight` is 0.
+/// as `weight` bytes, or as its length if `weight` is 0. Each task also has `label_bytes` of labels.
 fn batch(
     lines: impl Iterator<Item = Result<Vec<u8>, Failure>>,
     skip: u64,
     weight: u64,
+    label_bytes: usize,
     mut give: impl FnMut(Result<Batch, Failure>) -> bool,
 ) {
     let (mut next, mut bytes, mut read) = (Batch { first: skip, ..Batch::default() }, 0, 0);
@@ -380,7 +408,7 @@ fn batch(
         if weight == 0 && line.trim_ascii().is_empty() {
             continue;
         }
-        bytes += line.len();
+        bytes += line.len() + label_bytes;
         next.lines.push((number, line));
         if next.lines.len() >= BATCH_TASKS || bytes >= BATCH_BYTES {
             let full = std::mem::replace(&mut next, Batch { first: number + 1, ..Batch::default() });
@@ -402,7 +430,7 @@ mod tests {
     fn batches(text: &str, skip: u64) -> Vec<Batch> {
         let mut found = Vec::new();
         let input: Box<dyn BufRead + Send> = Box::new(std::io::Cursor::new(text.to_owned()));
-        batch(lines(input), skip, 0, |batch| {
+        batch(lines(input), skip, 0, 0, |batch| {
             found.push(batch.expect("readable"));
             true
         });
@@ -430,10 +458,13 @@ mod tests {
 
     #[test]
     fn the_time_to_resume_counts_from_the_oldest_uncounted_batch() {
-        let advice = |seconds| resume_advice(1_000, 3_000, Duration::from_secs(seconds), "id");
+        let advice = |seconds| resume_advice(Some(1_000), 2_000, Duration::from_secs(seconds), "id");
         assert!(advice(0).contains("within 9 minutes") && advice(0).ends_with("--skip 1000 --request-id id"));
-        assert!(advice(450).contains("within 1 minute "));
-        assert!(advice(660).starts_with("lines 1001 to 3000 may have been pushed"));
+        assert!(
+            advice(450).contains("up to 2,000 more may have been")
+                && advice(450).contains("within 1 minute,")
+        );
+        assert!(!advice(660).contains("--request-id"));
     }
 
     /// The request ID of a batch contains the number of its first line. If a second run made other batches, the

@@ -51,6 +51,14 @@ async fn sigterm_ends_a_push_whose_output_is_not_read() {
 }
 
 #[tokio::test]
+async fn neither_a_huge_line_nor_large_labels_fail_a_whole_batch() {
+    let script = r#"{ echo a; head -c 9000000 /dev/zero | tr '\0' x; echo; seq 1000; } > lines
+        z4t task push "$1" @lines --lines --meta "a=$(printf %9000s x)" >ids 2>said && exit 1
+        grep -q 'line 2: .*PAYLOAD_TOO_LARGE' said && wc -l < ids | grep -q 1001"#;
+    assert_eq!(Cluster::start(1).await.bash(script, QUEUE), Ok(()));
+}
+
+#[tokio::test]
 async fn a_push_counts_its_batches_while_it_waits_for_more_input() {
     let script = r#"mkfifo pipe; : > ids
         "$0" task push "$1" - --lines 0<>pipe >ids 2>/dev/null & trap "kill $!" EXIT
