@@ -107,6 +107,10 @@ def test_a_job_that_has_created_something_never_says_to_try_again(
     assert partial.ids == [*(task.id for task in client.tasks(queue)), None, None, None]
     assert [error.reason for error in partial.errors.values()] == ["UNREACHABLE", "UNREACHABLE", "NOT_SENT"]
 
+    source = iter("uvwxyz")
+    partial = fail_after(1, lambda: client.push_many(queue, source))
+    assert (list(partial.errors), partial.errors[4].reason, list(source)) == ([2, 3, 4], "NOT_READ", ["y", "z"])
+
     def read_until_outage() -> Iterator[str]:
         yield from "ghi"
         raise z4.TryAgain("the host is down", "UNREACHABLE")

@@ -24,6 +24,7 @@ from uuid import UUID
 
 from z4 import _check as check
 
+PAYLOAD_BYTES_MAX = 1 << 20
 STRING_LABEL = "z4-string"
 """Says that the payload is a string: as plain `text`, or in the quotes of `json`."""
 

@@ -5,13 +5,12 @@ Such a job is a generator of steps, as in `z4._calls`, so that `Client` and `Asy
 
 from __future__ import annotations
 
-import itertools
 import math
 import time
 import warnings
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar, Union, overload
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sized, Tuple, TypeVar, Union, overload
 
 from google.protobuf.descriptor_pb2 import MethodOptions
 
@@ -21,6 +20,7 @@ from z4 import _tracing as tracing
 from z4._calls import Call, Effect, Method, Steps, attempts
 from z4._cluster import AsyncCluster, Cluster
 from z4._convert import Seconds
+from z4._payloads import PAYLOAD_BYTES_MAX
 from z4._request_ids import request_id
 from z4.errors import (
     CheckFirst,
@@ -110,8 +110,7 @@ def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional
     check.optional(check.filled, "batch", batch_id)
     ids: Dict[int, str] = {}
     errors: Dict[int, Error] = {}
-    batches = _batches(queue, check.items("tasks", tasks), errors)
-    for batch in batches:
+    for batch in _batches(queue, check.items("tasks", tasks), errors):
         request = pb.BatchCreateTasksRequest(queue=queue, tasks=batch.values(), request_id=request_id())
         if batch_id:
             # These are copies, so a `NewTask` can be used for another batch.
@@ -125,9 +124,9 @@ def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional
             if not ids:
                 raise
             # The error speaks only of this batch. Each further one would take as long to fail.
-            not_sent = TryAgain("an earlier batch has failed", "NOT_SENT")
             errors.update(dict.fromkeys(batch, error))
-            errors.update(dict.fromkeys([index for unsent in batches for index in unsent], not_sent))
+            reason = "NOT_SENT" if isinstance(tasks, Sized) else "NOT_READ"
+            errors.update(_unread(tasks, len(ids) + len(errors), TryAgain("an earlier batch has failed", reason)))
             break
 
         indexes = list(batch)
@@ -139,37 +138,48 @@ def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional
 
 
 def _batches(queue: str, tasks: Iterable[Any], errors: Dict[int, Error]) -> Iterator[Dict[int, pb.NewTask]]:
-    """Returns tasks by their indexes, in batches of a size that the server takes. Wrong ones go to `errors`."""
-    batch: Dict[int, pb.NewTask] = {}
-    size, has_yielded = 0, False
-    remaining = iter(tasks)
-    for index in itertools.count():
-        try:
-            task = next(remaining)
-        except StopIteration:
-            break
-        except Exception as error:
-            if not has_yielded:
-                raise
-            # The caller needs the ids of earlier batches. If the iterable reads from z4, this can even be `TryAgain`.
-            errors[index] = FixRequest(f"tasks[{index}] and all later tasks were not read: {error!r}", "NOT_READ")
-            errors[index].__cause__ = error
-            break
+    """Returns tasks by their indexes, in batches, and never reads ahead. Wrong ones go to `errors`.
 
-        try:
-            new = listed_task(f"tasks[{index}]", queue, task)
-        except FixRequest as error:
-            # Earlier batches may have been sent, and the caller needs their ids.
-            errors[index] = error
-            continue
-        new_size = new.ByteSize() + 8 + tracing.LABEL_BYTES
-        if batch and (len(batch) == BATCH_TASKS_MAX or size + new_size > BATCH_BYTES_MAX):
-            yield batch
-            batch, size, has_yielded = {}, 0, True
-        batch[index] = new
-        size += new_size
+    Once a batch may have been sent, this raises nothing, because the caller needs the ids of that batch.
+    """
+    batch: Dict[int, pb.NewTask] = {}
+    size, count, has_yielded = 0, 0, False
+    try:
+        for task in tasks:
+            try:
+                batch[count] = new = _sendable(f"tasks[{count}]", queue, task)
+                size += new.ByteSize() + 8 + tracing.LABEL_BYTES
+            except FixRequest as error:
+                errors[count] = error
+            count += 1
+
+            if len(batch) == BATCH_TASKS_MAX or size >= BATCH_BYTES_MAX:
+                yield batch
+                batch, size, has_yielded = {}, 0, True
+    except Exception as error:
+        if not has_yielded:
+            raise
+        not_read = FixRequest(f"reading tasks[{count}] has failed: {error!r}", "NOT_READ")
+        not_read.__cause__ = error
+        errors.update({count: not_read, **_unread(tasks, count, not_read)})
+
     if batch:
         yield batch
+
+
+def _sendable(name: str, queue: str, task: Any) -> pb.NewTask:
+    """Returns a task for a batch. One that is far too large would make the server refuse the others too."""
+    new = listed_task(name, queue, task)
+    if len(new.payload) > PAYLOAD_BYTES_MAX:
+        what = f"{name} has a payload of {len(new.payload)} bytes, and the limit is 1 MiB; push a reference to it"
+        raise FixRequest(what, "PAYLOAD_TOO_LARGE", field="payload")
+    return new
+
+
+def _unread(tasks: Iterable[Any], first: int, error: Error) -> Dict[int, Error]:
+    """Returns errors for the tasks from `first` on. Counting would use an iterator up, so it gets only one."""
+    end = len(tasks) if isinstance(tasks, Sized) else first + 1
+    return dict.fromkeys(range(first, end), error)
 
 
 # Waiting

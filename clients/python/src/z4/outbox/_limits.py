@@ -12,11 +12,11 @@ from typing import Dict
 from google.protobuf.duration_pb2 import Duration
 
 from z4 import _check as check
+from z4._payloads import PAYLOAD_BYTES_MAX
 from z4.errors import FixRequest
 from z4.labels import BATCH
 from z4.v1 import tasks_pb2 as pb
 
-PAYLOAD_BYTES_MAX = 1 << 20
 NAME_BYTES_MAX = 255
 REQUEST_ID_BYTES_MAX = 128
 PRIORITY_MAX = 255
