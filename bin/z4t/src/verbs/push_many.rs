@@ -133,34 +133,36 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
                 matches!(&why, Some(Failure::Api(error)) if error.kind() == ErrorKind::OutcomeUnknown);
             if work.known || is_in_doubt || why.is_none() {
                 let uncounted_for = work.sent.front().map_or(Duration::ZERO, |sent| sent.sent_at.elapsed());
-                let uncounted = work.sent.iter().map(|sent| sent.numbers.len() as u64).sum();
-                let skip = push.lines.then_some(tally.answered);
-                output::talk(format_args!(
-                    "{}",
-                    resume_advice(skip, uncounted, uncounted_for, &work.request_id)
-                ));
+                let uncounted: u64 = work.sent.iter().map(|sent| sent.numbers.len() as u64).sum();
+                let mut said = format!("not all {} were pushed", if push.lines { "lines" } else { "tasks" });
+                if uncounted > 0 {
+                    said += &format!(", but up to {} more may have been", output::count(uncounted));
+                }
+                if push.lines {
+                    let is_repeat = push.request_id.is_some();
+                    said += &resume_advice(tally.answered, &work.request_id, uncounted_for, is_repeat);
+                }
+                output::talk(format_args!("{said}"));
             }
             Err(Failure::Partly(why.map_or(1, |why| why.code())))
         }
     }
 }
 
-/// Says how to continue. After the first `skip` lines, `uncounted` tasks may have been stored `uncounted_for` ago.
-fn resume_advice(skip: Option<u64>, uncounted: u64, uncounted_for: Duration, request_id: &str) -> String {
-    let mut advice = format!("not all {} were pushed", if skip.is_some() { "lines" } else { "tasks" });
-    if uncounted > 0 {
-        advice += &format!(", but up to {} more may have been", output::count(uncounted));
+/// Says how to continue after `skip` lines. Later ones may have been stored `uncounted_for` ago, or even earlier if
+/// this run may be a repeat of another.
+fn resume_advice(skip: u64, request_id: &str, uncounted_for: Duration, is_repeat: bool) -> String {
+    let minutes = REPEAT_MAX.saturating_sub(uncounted_for).as_secs() / 60;
+    if minutes == 0 {
+        return "; check the queue first, because a repeat could now push those twice".to_owned();
     }
 
-    let skip = skip.map(|lines| format!("--skip {lines} ")).unwrap_or_default();
-    match REPEAT_MAX.saturating_sub(uncounted_for).as_secs() / 60 {
-        0 => format!("{advice}; check the queue first, because a repeat could now push those twice"),
-        minutes => format!(
-            "{advice}; to continue, repeat the command within {}, with the same input and these options:\n  \
-             {skip}--request-id {request_id}",
-            things(minutes, "minute")
-        ),
-    }
+    let within = things(minutes, "minute");
+    let earlier = if is_repeat { " (or sooner: the deadline of an earlier run still applies)" } else { "" };
+    format!(
+        "; to continue, repeat the command within {within}{earlier}, with the same input and these options:\n  \
+         --skip {skip} --request-id {request_id}"
+    )
 }
 
 /// Sends batches, several at a time, and returns their results in order.
@@ -458,13 +460,11 @@ mod tests {
 
     #[test]
     fn the_time_to_resume_counts_from_the_oldest_uncounted_batch() {
-        let advice = |seconds| resume_advice(Some(1_000), 2_000, Duration::from_secs(seconds), "id");
-        assert!(advice(0).contains("within 9 minutes") && advice(0).ends_with("--skip 1000 --request-id id"));
-        assert!(
-            advice(450).contains("up to 2,000 more may have been")
-                && advice(450).contains("within 1 minute,")
-        );
-        assert!(!advice(660).contains("--request-id"));
+        let advice = |seconds, is_repeat| resume_advice(1_000, "id", Duration::from_secs(seconds), is_repeat);
+        assert!(advice(0, false).ends_with("--skip 1000 --request-id id"));
+        assert!(advice(450, false).contains("within 1 minute,"));
+        assert!(advice(0, true).contains("the deadline of an earlier run still applies"));
+        assert!(!advice(660, false).contains("--request-id"));
     }
 
     /// The request ID of a batch contains the number of its first line. If a second run made other batches, the
