@@ -97,6 +97,10 @@ def test_a_host_that_cannot_be_reached_gives_way_to_the_next() -> None:
         assert play([UNREACHABLE, DONE], effect) == ["a:1", "b:1", "= 7"]
 
 
+def test_the_only_host_names_the_others_although_it_finds_no_leader() -> None:
+    assert play([NO_LEADER, DONE], Effect.WRITES, Endpoints(["a:1"])) == ["a:1", "c:1", "= 7"]
+
+
 def test_a_call_whose_answer_was_lost_is_repeated_only_if_that_is_safe() -> None:
     assert play([BROKEN, DONE], Effect.READS) == ["a:1", "b:1", "= 7"]
     assert play([BROKEN, DONE], Effect.WRITES) == ["a:1", "b:1", "= 7"]
@@ -107,7 +111,9 @@ def test_a_call_whose_answer_was_lost_is_repeated_only_if_that_is_safe() -> None
 def test_a_write_is_not_repeated_after_its_request_id_may_be_forgotten(
     monkeypatch: pytest.MonkeyPatch, first: Error, expected: Any
 ) -> None:
-    steps = attempts(Endpoints(["a:1"]), Call(CREATE, pb.CreateTaskRequest(), str, Effect.WRITES), HOUR)
+    endpoints = Endpoints(["a:1"])
+    assert endpoints.look_around()
+    steps = attempts(endpoints, Call(CREATE, pb.CreateTaskRequest(), str, Effect.WRITES), HOUR)
     assert isinstance(next(steps), Send)
     assert isinstance(steps.send(first), Pause)
 

@@ -180,6 +180,7 @@ def _attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
                     yield from look_around(endpoints, address)
             return call.read(answer)
         error = answer
+        yield from _look_around_if_stranded(endpoints, address, error)
         led = learn(endpoints, call.queue, address, error)
         if isinstance(error, CheckFirst) and call.effect is not Effect.WRITES_ONCE:
             doubt = doubt or error
@@ -259,6 +260,12 @@ def learn(endpoints: Endpoints, queue: str, address: str, error: Error) -> bool:
     elif isinstance(error, TryAgain):
         endpoints.forget(queue)
     return False
+
+
+def _look_around_if_stranded(endpoints: Endpoints, address: str, error: Error) -> Steps[None]:
+    """Asks our only host for the others if it finds no leader. It may be cut off from them, while we are not."""
+    if error.reason == "NO_LEADER" and endpoints.count() == 1 and endpoints.look_around():
+        yield from look_around(endpoints, address)
 
 
 def look_around(endpoints: Endpoints, address: str) -> Steps[None]:
