@@ -111,11 +111,15 @@ def test_a_job_that_has_created_something_never_says_to_try_again(
     partial = fail_after(1, lambda: client.push_many(queue, source))
     assert (list(partial.errors), partial.errors[4].reason, list(source)) == ([2, 3, 4], "NOT_READ", ["y", "z"])
 
-    def read_until_outage() -> Iterator[str]:
-        yield from "ghi"
-        raise z4.TryAgain("the host is down", "UNREACHABLE")
+    class ReadsUntilOutage:
+        def __iter__(self) -> Iterator[str]:
+            yield from "ghi"
+            raise z4.TryAgain("the host is down", "UNREACHABLE")
 
-    partial = fail_after(2, lambda: client.push_many(queue, read_until_outage()))
+        def __len__(self) -> int:
+            raise TypeError("it is unknown")
+
+    partial = fail_after(2, lambda: client.push_many(queue, ReadsUntilOutage()))
     assert [id and client.get(id).text for id in partial.ids] == ["g", "h", "i", None]
 
     assert client.get(fail_after(1, lambda: client.push_and_wait(queue, "f")).metadata["taskId"]).text == "f"

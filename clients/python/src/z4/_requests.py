@@ -10,7 +10,7 @@ import time
 import warnings
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sized, Tuple, TypeVar, Union, overload
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar, Union, overload
 
 from google.protobuf.descriptor_pb2 import MethodOptions
 
@@ -125,7 +125,7 @@ def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional
                 raise
             # The error speaks only of this batch. Each further one would take as long to fail.
             errors.update(dict.fromkeys(batch, error))
-            reason = "NOT_SENT" if isinstance(tasks, Sized) else "NOT_READ"
+            reason = "NOT_READ" if _length(tasks) is None else "NOT_SENT"
             errors.update(_unread(tasks, len(ids) + len(errors), TryAgain("an earlier batch has failed", reason)))
             break
 
@@ -178,8 +178,15 @@ def _sendable(name: str, queue: str, task: Any) -> pb.NewTask:
 
 def _unread(tasks: Iterable[Any], first: int, error: Error) -> Dict[int, Error]:
     """Returns errors for the tasks from `first` on. Counting would use an iterator up, so it gets only one."""
-    end = len(tasks) if isinstance(tasks, Sized) else first + 1
-    return dict.fromkeys(range(first, end), error)
+    return dict.fromkeys(range(first, _length(tasks) or first + 1), error)
+
+
+def _length(tasks: Any) -> Optional[int]:
+    """Returns how many tasks there are, if that is known. A wrapper such as `tqdm` has a `__len__` that may fail."""
+    try:
+        return len(tasks)
+    except Exception:
+        return None
 
 
 # Waiting
