@@ -184,7 +184,10 @@ def test_each_trouble_has_its_alert_and_shows_in_the_dashboard(outbox, start, tm
         if text:
             print(warning(hosts, text))
             assert text in page(hosts, "/cluster")
-        metrics = re.findall(r"^(z4_outbox\w+) (\S+)", page(hosts, "/metrics"), re.MULTILINE)
+        until(lambda: fire_exactly(alerts), f"exactly {alerts} fire")
+
+    def fire_exactly(alerts):
+        metrics = re.findall(r"^(z4_outbox\w+|z4_alerts\{.*\}) (\S+)", page(hosts, "/metrics"), re.MULTILINE)
         firing = {
             "expr": 'count by (alertname) (ALERTS{alertname=~"Z4Outbox.*", alertstate="firing"})',
             "eval_time": "10m",
@@ -194,7 +197,7 @@ def test_each_trouble_has_its_alert_and_shows_in_the_dashboard(outbox, start, tm
         test = {"interval": "15s", "input_series": series, "promql_expr_test": [firing]}
         file = tmp_path / "test.yml"
         file.write_text(json.dumps({"rule_files": [str(REPOSITORY / "deploy/prometheus/alerts.yml")], "tests": [test]}))
-        subprocess.run(["promtool", "test", "rules", file], check=True)
+        return subprocess.run(["promtool", "test", "rules", file], check=False).returncode == 0
 
     hosts = start(outbox.url())
     relay_of(outbox)
@@ -211,7 +214,7 @@ def test_each_trouble_has_its_alert_and_shows_in_the_dashboard(outbox, start, tm
     check("1 bad row", "Z4OutboxHasBadRows")
     hosts.z4t("queue", "create", "full", "--max-backlog", "1")
     outbox.insert("full", count=2, age="1h")
-    check("oldest row", "Z4OutboxHasBadRows", "Z4OutboxStuck")
+    check("oldest outbox row", "Z4OutboxHasBadRows", "Z4OutboxStuck")
 
 
 def test_speed(outbox, start):
