@@ -20,7 +20,7 @@ const (
 	payloadBytesMax  = 1 << 20
 	metadataPairsMax = 64
 	metadataBytesMax = 16 << 10
-	// A batch is sent when it has reached one of these. The server takes more, but a slow or long link would time out.
+	// A batch is sent when it has reached one of these. Larger batches could time out on a slow link.
 	batchTasks = 2000
 	batchBytes = 256 << 10
 	// keepForWaiting is as long as a repeated push finds the same task.
@@ -88,7 +88,7 @@ func (q *Queue[T]) PushAndWait(ctx context.Context, data T, options ...PushOptio
 	}
 
 	result, err := q.client.Wait(ctx, id)
-	// ErrTryAgain would say to push again.
+	// ErrTryAgain would tell the caller to push a duplicate.
 	var failure *Error
 	if errors.As(err, &failure) && errors.Is(failure, ErrTryAgain) {
 		message := "task " + id + " was created, so wait for it instead of pushing again: " + failure.Message

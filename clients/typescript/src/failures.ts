@@ -115,7 +115,7 @@ export function brief(error: unknown): string {
   return String(message || code || error);
 }
 
-/** Handles the failure of a later call in a job whose first call took effect. `TryAgain` would say to repeat all. */
+/** Turns `TryAgain` into `CheckFirst` after an earlier step has succeeded, so that callers don't repeat that step. */
 export function partlyDone(advice: string, metadata: Record<string, string>): (error: unknown) => never {
   return (error) => {
     if (!(error instanceof errors.TryAgain || error instanceof errors.CheckFirst)) throw error;

@@ -18,7 +18,7 @@ import type { PreparedTask } from "./steps.ts";
 import type { StoredTask } from "./stored.ts";
 
 const PAYLOAD_BYTES_MAX = 1 << 20;
-// A batch is sent when it has reached one of these. The server takes more, but a slow or long link would time out.
+// A batch is sent when it has reached one of these. Larger batches could time out on a slow link.
 const BATCH_TASKS = 2000;
 const BATCH_LENGTH = 256 << 10;
 // Larger tasks gain little from sharing a request with concurrent pushes, and would hold up the others.

@@ -32,7 +32,7 @@ pub(crate) enum Network {
     Delays(Duration),
     /// Each direction carries a megabit a second.
     Narrow,
-    /// Each direction carries half a megabit a second, so a megabyte takes 16 seconds.
+    /// Bandwidth is limited to 0.5 Mbit/s in each direction, so 1 MB takes 16 seconds.
     Crawling,
 }
 

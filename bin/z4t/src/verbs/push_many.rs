@@ -149,8 +149,8 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
     }
 }
 
-/// Says how to continue after `skip` lines. Later ones may have been stored `uncounted_for` ago, or even earlier if
-/// this run may be a repeat of another.
+/// Tells the user how to resume after `skip` lines. The oldest uncounted batch was sent `uncounted_for` ago. If
+/// `is_repeat` is set, a previous run may have sent it even earlier.
 fn resume_advice(skip: u64, request_id: &str, uncounted_for: Duration, is_repeat: bool) -> String {
     let minutes = REPEAT_MAX.saturating_sub(uncounted_for).as_secs() / 60;
     if minutes == 0 {
@@ -170,13 +170,13 @@ struct Work<'a> {
     z4: &'a Session,
     /// The input, until it has ended or failed.
     batches: Option<Batches>,
-    /// Is reported after the batches that were sent before it.
+    /// An input error, which we report once all sent batches have been answered.
     read_failure: Option<Failure>,
     /// The template for all tasks: a task with all its options, but without a payload.
     template: NewTask,
     queue: String,
     request_id: String,
-    /// The batches that may have been stored, and that we have not returned yet.
+    /// The batches that were sent but not counted yet, oldest first.
     sent: VecDeque<Sent>,
     /// How many batches can be on their way now.
     window: usize,
@@ -188,7 +188,8 @@ struct Work<'a> {
 impl Work<'_> {
     /// Sends batches until the oldest one is answered, and returns that. `None`: there are no more batches.
     ///
-    /// An answer never waits for more input, because its request ID could expire meanwhile.
+    /// We return an answer even while the input is blocked. Otherwise the batch's request ID could expire before we
+    /// count the batch.
     async fn next_answered(&mut self) -> Result<Option<(Sent, Answers)>, Failure> {
         loop {
             let has_room = self.sent.len() < self.window;

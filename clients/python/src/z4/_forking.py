@@ -67,7 +67,7 @@ class ThreadLock:
         self._lock.release()
 
     def wait_until_released(self, seconds: float) -> None:
-        """Gives its holder so long to release it. The holder can be the caller, if that is a signal handler."""
+        """Waits for the lock to be free. The timeout prevents a deadlock if a signal handler interrupted the holder."""
         if self._current().acquire(timeout=seconds):
             self._lock.release()
 

@@ -48,7 +48,7 @@ Page = Tuple[List[T], Optional[str]]
 
 BATCH_TASKS_MAX = 8192
 BATCH_BYTES_MAX = 256 << 10
-"""The server takes 8 MiB, but a batch has to pass a slow or long link before its call times out."""
+"""The server accepts 8 MiB, but larger batches could time out on a slow link."""
 PAGE_SIZE = 1000
 SENT_BACK_MAX = 1000
 """How many dead letters the server sends back in one call."""
@@ -223,7 +223,7 @@ def push_and_wait(
 
 @contextmanager
 def _partly_done(advice: str, **facts: str) -> Iterator[None]:
-    """Surrounds the later calls of a job whose first call took effect. `TryAgain` would say to repeat the whole job."""
+    """Turns `TryAgain` into `CheckFirst` after an earlier step has succeeded, so that callers don't repeat it."""
     try:
         yield
     except (TryAgain, CheckFirst) as error:

@@ -45,8 +45,8 @@ use crate::signed::{self, SignedApi};
 use crate::streamed_response::StreamedResponse;
 use crate::streaming_body::StreamingBody;
 
-/// A call is ended after this time if its method does not end by itself. A method can take `CALL_MAX`, and those that
-/// do have small requests, which arrive within `UPLOAD_LAG_MAX`.
+/// The overall timeout of a call. It leaves a method `CALL_MAX` after the upload of a small request. A slow, large
+/// upload leaves it less.
 const ANSWER_MAX: Duration = Duration::from_secs(CALL_MAX.as_secs() + UPLOAD_LAG_MAX.as_secs());
 
 /// Everything that is served on a port.

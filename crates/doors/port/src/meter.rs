@@ -15,8 +15,7 @@
 //!
 //! # Invariants
 //! - No byte of a message is passed on before it is counted. Shares are in the order of the messages.
-//! - A message keeps arriving as fast as its [`UploadDeadline`] demands, or its call ends. So a stalled client cannot
-//!   hold on to memory.
+//! - If a message misses its [`UploadDeadline`], its call ends. So a stalled client cannot hold on to memory.
 //!
 //! Sources: gRPC over HTTP/2, "Length-Prefixed-Message".
 
@@ -39,8 +38,8 @@ use z4_types::{ErrorKind, Failure};
 use crate::budget::{Budget, MessagePermit};
 use crate::schema::{DECODED_BYTES_MAX, Method, Reader, Schema};
 
-/// The slowest upload that can go on for any length of time, in bytes per second. With our flow-control window, that
-/// allows a round trip of two seconds.
+/// The minimum sustained upload rate, in bytes per second. Our flow-control window permits this rate at round-trip
+/// times of up to two seconds.
 const UPLOAD_RATE_MIN: u64 = 32 << 10;
 /// How far an upload can fall behind that rate.
 pub(crate) const UPLOAD_LAG_MAX: Duration = Duration::from_secs(10);
@@ -109,19 +108,19 @@ struct Arriving {
     deadline: UploadDeadline,
 }
 
-/// When we give up on a message that arrives too slowly.
+/// The deadline of an upload, which moves as data arrives.
 ///
-/// A fixed time for the whole message would refuse large ones on every attempt if their link is slow or long. So each
-/// piece earns more time, but a fast start cannot save any up for a stall at the end.
+/// With a fixed timeout, a large message could never get through a slow or high-latency link. Instead, each piece
+/// extends the deadline. It is never more than `UPLOAD_LAG_MAX` away, so a client cannot start fast and then stall.
 pub(crate) struct UploadDeadline(Option<Instant>);
 
 impl UploadDeadline {
-    /// Returns a deadline that starts with the first call of `next_piece_by`.
+    /// Creates a deadline. Its clock starts at the first call to `next_piece_by`.
     pub(crate) fn new() -> Self {
         Self(None)
     }
 
-    /// Notes that `bytes` have just arrived, and returns when more have to come.
+    /// Credits `bytes` that have just arrived, and returns the deadline for the next piece.
     pub(crate) fn next_piece_by(&mut self, bytes: usize) -> Instant {
         let now = Instant::now();
         let earned = Duration::from_micros(bytes as u64 * 1_000_000 / UPLOAD_RATE_MIN);

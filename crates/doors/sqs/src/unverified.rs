@@ -1,4 +1,4 @@
-//! Keeps forged requests from holding the memory that a user's real requests need.
+//! Stops forged requests from using up the memory for a user's legitimate requests.
 //!
 //! Until its signature is checked, a body counts toward one share for all requests with that user's keys. The ID of a
 //! key is not secret, so anybody can fill this share with slow uploads. When a request finds it full, the user's slow
@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use z4_types::{ErrorKind, Failure};
 
-/// An upload that has taken this long gives way to others.
+/// After this long, an upload can be aborted to free its memory.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
-/// How many refusals a slow upload can fall behind. If it misses one, it gives way to the next.
+/// The capacity of the channel of refusals. A slow upload that misses one is aborted by the next.
 const REFUSALS_MAX: usize = 64;
 
 /// The uploads whose signatures have not been checked yet.

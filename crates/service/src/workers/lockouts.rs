@@ -23,7 +23,7 @@ struct RefusedWorker {
     id: String,
     bytes: usize,
     refused_at: Instant,
-    /// Whether we have refused it twice. Workers try the other hosts in between, so it has nowhere else to go.
+    /// Whether it returned after we refused it. Workers try the other hosts first, so none of them took it.
     has_come_back: bool,
 }
 

@@ -39,7 +39,7 @@ const TASK_LIMITS: [(usize, usize); 3] = [(50, usize::MAX), (75, 256), (100, 16)
 /// Waiting acks stay clear of the last of those limits, so that they leave healthy workers their concurrency.
 const WAITING_ACKS_PERCENT: usize = 70;
 
-/// The work that a reconnecting worker still has in progress.
+/// The runs and handlers that a worker brings along when it reconnects.
 #[derive(Debug, Clone, Default)]
 pub struct ResumedWork {
     /// How many runs it has.

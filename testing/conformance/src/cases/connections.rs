@@ -41,7 +41,7 @@ pub(super) async fn the_answer_to_a_push_is_lost(test: &TestCase<'_>) -> Result<
 
 /// A host is silent until it has the first message of a stream, so that message must be small.
 pub(super) async fn large_outcomes_are_repeated_over_a_narrow_link(test: &TestCase<'_>) -> Result<()> {
-    /// Enough that uploading their results outlasts the worker's timeout for a silent host several times over.
+    /// With this many tasks, uploading the results takes much longer than a worker waits for a silent host.
     const TASKS: usize = 14;
 
     let proxy = test.proxy().await?;
